@@ -510,9 +510,10 @@ impl Generator {
     }
 
     fn failure(&mut self) -> Behaviour {
-        match self.chance(70) {
-            true => Behaviour::Unavailable,
-            false => Behaviour::Rejects,
+        match self.rng.u32(..100) {
+            0..55 => Behaviour::Unavailable,
+            55..78 => Behaviour::Gone,
+            _ => Behaviour::Rejects,
         }
     }
 

@@ -29,6 +29,8 @@ pub(crate) enum Behaviour {
     Rejects,
     /// 503, which keeps it pending.
     Unavailable,
+    /// 410, a configuration error. A delivery stays pending only if its sink keeps order.
+    Gone,
     /// Works for other events. Only fixed sequences use it, because the rules do not say whether a
     /// failing hook blocks a requeued one.
     UnavailableFor(Event),
@@ -186,6 +188,7 @@ impl Behaviour {
     pub(crate) fn status(self, event: &str) -> u16 {
         match self {
             Self::Rejects => 400,
+            Self::Gone => 410,
             Self::Unavailable => 503,
             Self::UnavailableFor(failing) if failing == event => 503,
             Self::Works | Self::UnavailableFor(_) => 200,

@@ -1,7 +1,7 @@
 //! The smallest sequences that once lost, misrouted or stranded hooks. The model judges them like
 //! any other sequence.
 
-use super::operation::Behaviour::{Rejects, Unavailable, UnavailableFor, Works};
+use super::operation::Behaviour::{Gone, Rejects, Unavailable, UnavailableFor, Works};
 use super::operation::Operation::{Age, Backup, Discard, Reload, Respond, Restore};
 use super::operation::{
     Batch, Entry, Event, File, Filter, Name, Operation, Options, Removal, Replay, Scope, Sequence,
@@ -168,6 +168,16 @@ fn pairs() -> Vec<Case> {
                 post(&["invoice"; 12]),
                 put([ordered("renamed", U1)]),
                 put([ordered("next", U2)]),
+            ],
+        ),
+        (
+            "a configuration error dead-letters only the hooks of a sink without order",
+            vec![
+                Respond(U1, Gone),
+                Respond(U2, Gone),
+                put([ordered("a", U1), own("b", U2)]),
+                post(&["invoice"; 3]),
+                Respond(U1, Works),
             ],
         ),
         (
