@@ -8,6 +8,14 @@
 //! requests are queueing, or that the destination has become slower. Only lowering the limit
 //! distinguishes the two, so from time to time a *measurement* determines the baseline again at a
 //! third of the limit.
+//!
+//! The limit starts at 8, and doubles up to 1,024 while it is reached and the latency is within 25%
+//! of the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the latency
+//! holds the limit down, a measurement runs every 60 round trips, and at most every 10 seconds.
+//!
+//! If more than one request in 20 times out or is throttled, the limit is halved, and stays below
+//! its old value for 10 seconds. Other errors halve it when they exceed one in 10. The limit stays
+//! at 8 or more if those errors also occur without load, or if tenants share the sink.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ const TENANT_BYTES_DIVISOR: usize = 4;
 const TENANT_HEADROOM_DIVISOR: usize = 4;
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
 /// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
-/// share of a faster class (the Containment invariant in `docs/guarantees.md`).
+/// share of a faster class (the Containment invariant in `scheduler`).
 const SHARES: [(&[Class], usize); 3] = [
     (&[Class::Failing], 1),
     (&[Class::Slow, Class::Hanging], 5),

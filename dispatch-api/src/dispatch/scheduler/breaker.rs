@@ -4,6 +4,18 @@
 //! member that has failed is a *suspect*, and has a backoff of its own; any other is *fresh*. While
 //! the breaker is open, every request is a *probe*. Probes are sent in rounds, with a delay between
 //! two rounds, until one succeeds.
+//!
+//! Each node has its own breakers, and a restart closes them. Five consecutive failures of distinct
+//! members open a breaker, and a failed batch counts as one failure. A throttle opens a lane's
+//! breaker for the time that the destination requested (Backpressure).
+//!
+//! The delay between rounds is an eighth of the outage so far, from 1 to 15 seconds. A round has up
+//! to 8 probes, including retries, so a long outage costs about 32 requests per minute. A lane that
+//! fails again within 10 seconds of recovering gets 32 probes at once (Recovery).
+//!
+//! While a breaker is open, a hook's backoff is at most 45 seconds, so that the next probe follows
+//! within a minute. This limit does not apply if the destination has requested a longer delay, or
+//! if the retry policy limits the number of attempts.
 
 use std::time::Duration;
 

@@ -1,8 +1,11 @@
 //! Schedules the jobs of one *destination*: a sink, or one tenant's instance of a template.
 //!
 //! A destination has a lane for each tenant. The lanes share its request slots, its rate limit and
-//! its circuit breaker. The parent module defines these terms, and `docs/scheduler.md` explains the
-//! rules.
+//! its circuit breaker. The parent module defines these terms.
+//!
+//! The instances of a template share their credentials, so the template has a breaker too. It opens
+//! when five tenants in a row get configuration errors, as they do when a key is revoked. Its only
+//! effect is that later hooks are retried instead of being dead-lettered, until one succeeds.
 
 mod probes;
 

@@ -3,6 +3,23 @@
 //!
 //! To *rewind* a lane is to release its queued jobs, so that they are claimed again in their old
 //! order. To *recall* it also takes back the jobs that wait in the sink's own queue.
+//!
+//! A lane returns its jobs to the outbox when it is blocked, paused or reconfigured (Waiting is not
+//! failing). A node forgets an idle lane after a minute, or after 10 minutes if the lane is slow or
+//! failing. The state of a lane survives a rename of its sink.
+//!
+//! # Cost
+//!
+//! A lane's *cost* is the peak moving average of its latency, or the age of its oldest request. The
+//! lane is *overdue* if its cost exceeds four times the best lane's latency plus 100 ms, or a
+//! quarter of the timeout. Claims are shared with other sinks, so any lane whose cost exceeds 750
+//! ms claims as a slow lane (Containment).
+//!
+//! # Ordering keys
+//!
+//! On a `PerKeyWhenAwaited` sink, a key runs one delivery at a time. On a `PerKey` sink, its
+//! deliveries run concurrently and call the sink in order. With `ordered = true`, the outbox hands
+//! out only one delivery per key (Order).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,8 +1,7 @@
 //! Decides which claimed delivery is sent next, and how many more may be claimed.
 //!
-//! The scheduler is a state machine without I/O, tasks or a clock. `docs/scheduler.md` explains its
-//! rules. A capitalized word in parentheses, such as (Containment), names the invariant in
-//! `docs/guarantees.md` that a rule serves.
+//! The scheduler is a state machine without I/O, tasks or a clock. In its comments, a capitalized
+//! word in parentheses, such as (Containment), names the invariant that a rule serves.
 //!
 //! # Terms
 //!
@@ -14,6 +13,47 @@
 //! - A lane's *window* is the number of deliveries that the next claim may add to it.
 //! - A *probe* is a request that is sent while a circuit breaker is open.
 //! - A request *departs* when the sink sends it, after any wait in the sink's own queue.
+//!
+//! # Invariants
+//!
+//! The simulations in `tests/it/dispatcher/` check the dispatcher against these invariants.
+//!
+//! - **Conservation.** For each selected sink, an accepted hook is eventually delivered, becomes a
+//!   visible dead letter, or is recorded as moved or filtered out by a route change.
+//! - **Containment.** A failure delays the smallest scope that shares its cause: the hook, its key,
+//!   its lane, the node or the sink.
+//! - **Waiting is not failing.** A job that waits for a slot, a batch or a rate limit uses no
+//!   attempt, opens no circuit breaker and keeps its position.
+//! - **Order.** The hooks of one key arrive in the order of their acceptance, under the conditions
+//!   in `docs/concepts.md`.
+//! - **Backpressure.** A node that is throttled pauses the lane. It pauses the whole sink if five
+//!   lanes are throttled and none succeeds.
+//! - **Recovery.** With the default retry policy, delivery resumes within max(2 s, T) after an
+//!   outage of length T, and always within 5 minutes. `slots` describes an exception.
+//! - **Progress.** Routing and reloading do not starve delivery.
+//! - **Destination.** A backlog and its pause follow a rename or a deliberate swap. The backlog of
+//!   a removed tenant's own sink never moves to a shared sink.
+//!
+//! # Where the rules are
+//!
+//! `slots` defines the classes and divides the slots, and `window` limits the claims. `lane`
+//! measures costs and orders keys. `breaker`, `outage` and `reading` handle failures.
+//!
+//! # Example
+//!
+//! A shared HTTP sink has 8 slots, a timeout of 15 seconds and 300 tenants. The handlers of 100
+//! tenants begin to hang.
+//!
+//! 1. Each tenant's first hanging request takes a slot, because its lane has not failed yet. The
+//!    lane becomes slow when the request is overdue, and hanging when it times out.
+//! 2. If those requests come together, five consecutive timeouts open the sink's breaker. Each lane
+//!    that has not failed still gets one request, and the first success closes the breaker. Until
+//!    every hanging tenant has been tried, a healthy hook can wait for 100 / 8 + 2 timeouts.
+//! 3. From then on, the 100 lanes share 2 slots and a quarter of the claims. The other 200 tenants
+//!    have 6 slots and their usual delay.
+//!
+//! If the whole endpoint were down instead, it would get one request for each tenant, and then
+//! about 32 per minute.
 
 mod breaker;
 mod destination;

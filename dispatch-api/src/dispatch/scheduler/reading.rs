@@ -2,6 +2,11 @@
 //!
 //! Seen from the front of a backlog, a run of hooks that always fail looks like an outage. While
 //! the oldest hooks keep failing, claims therefore alternate between both ends of the backlog.
+//!
+//! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
+//! hang. Three kinds of delivery must still wait until the failing hooks before them have been
+//! tried: one at a sink that keeps order, one with newer failing hooks behind it, and a retry. The
+//! failing hooks are tried at 32 per minute or more, or at one per timeout if they hang.
 
 use std::time::Duration;
 

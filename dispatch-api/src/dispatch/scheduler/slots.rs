@@ -3,6 +3,33 @@
 //! A *lane* is one tenant's deliveries, and a *slot* is the right to have one request in flight. A
 //! request cannot be preempted, so the classes of lanes that may hold a slot for long get only some
 //! of the slots. Within a class, lanes get equal slot time, by start-time fair queuing.
+//!
+//! # Classes
+//!
+//! - A *fast* lane is untried, is working, or has had a single quick error. Fast lanes may use all
+//!   slots.
+//! - A *failing* lane keeps failing or is throttled, but gets its responses quickly.
+//! - A *slow* lane is overdue, as `lane` defines it, or has hung in the last 10 minutes.
+//! - A *hanging* lane was overdue when it last failed. Hanging lanes get one slot each, and a
+//!   quarter of the slots together.
+//!
+//! Failing, slow and hanging lanes together get three quarters of the slots. The quarter that
+//! remains is rounded down, but is at least one slot if there are two (Containment).
+//!
+//! # Sharing
+//!
+//! Fast lanes are served round-robin. Another class goes before waiting fast lanes only for a
+//! quarter of the slots (Progress). The lane that began to hang most recently is probed first
+//! (Recovery).
+//!
+//! If there are other lanes, a lane takes another slot only while it holds fewer slots than are
+//! free (Containment). Two kinds of lane may take more. A lane that has proved to be fast leaves
+//! just one slot free if there are five or more, and a slow lane among equally slow ones leaves a
+//! quarter.
+//!
+//! Because the unhealthy lanes share their slots, one that recovers can wait longer than Recovery
+//! allows. A failing lane waits at most until one slow request ends. A slow or hanging lane can
+//! wait until every other such lane has had a request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -128,7 +155,7 @@ impl Slots {
     /// has waited longest comes first.
     ///
     /// A class other than `Fast` goes before the fast lanes only while it holds less than a quarter
-    /// of the slots (the Progress and Containment invariants in `docs/guarantees.md`).
+    /// of the slots (the Progress and Containment invariants).
     pub(super) fn order(&self, limit: usize) -> [Class; 4] {
         let mut classes = Class::ALL;
         classes.sort_by_key(|class| {

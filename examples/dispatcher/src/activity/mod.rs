@@ -2,6 +2,11 @@
 //!
 //! Each node accumulates rows in memory and merges them into tables that all nodes share. No hook
 //! or delivery waits for these writes, and a crash loses the rows that were not flushed.
+//!
+//! A node adds its counts about once a second. On PostgreSQL, triggers count the accepted,
+//! delivered and dead-lettered hooks. The store keeps the last 100,000 outages. Each minute, a node
+//! records up to 100 groups of rejections that name a tenant, and it holds its latest 200 samples
+//! in memory.
 
 mod buffer;
 mod last_hour;

@@ -3,6 +3,10 @@
 //! The session of a connection that has timed out or broken may live on: behind a proxy, or waiting for
 //! a standby. Such an *abandoned* session keeps its place in the pool until `watch` has seen it end.
 //! Each session holds an advisory lock of its own, by which it is recognized through any pooler.
+//!
+//! A session plans its statements again after every three seconds of work, because a plan that was
+//! made for a nearly empty table may scan the whole table. That interval is multiplied by the
+//! number of partitions that `hooks` had when the node started.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};

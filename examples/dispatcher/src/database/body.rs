@@ -1,5 +1,12 @@
 //! The body of a hook in its row. SQLite stores it as an LZ4 block where that pays; PostgreSQL
 //! compresses large values by itself.
+//!
+//! A body of 2 KiB to 64 MiB is compressed if that saves a quarter of its size, and
+//! `hooks.body_size` then holds the original size. The receiving task does this work, so that the
+//! writer thread need not. The API and the backlog quotas count original bytes.
+//!
+//! A body that cannot be decompressed becomes a dead letter with the code `Damaged`, and the API
+//! shows its stored bytes for inspection.
 
 use super::Row;
 

@@ -1,5 +1,8 @@
 //! Keeps the stored list of a replay's entries complete, and each entry under the lane that it will
 //! go to. A replay that waits for a lane therefore reads nothing between reviews of the list.
+//!
+//! The leader reviews the list after a route change, and about every five minutes. Each entry is
+//! also routed again at the moment when it is queued.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -4,6 +4,11 @@
 //! `max_lag_ms`, and at least one. By Little's law, each then spends about that long in the queue,
 //! and so does a live hook behind them. The same limit applies to each lane, so that a slow or
 //! failing tenant gets only what it can take.
+//!
+//! A delivery leaves the window when its first attempt ends. After three times `max_lag_ms` it
+//! counts only against its own lane, so a paused tenant or an open circuit breaker delays no other
+//! tenant. After five consecutive failures, a lane gets one delivery per minute until one finishes.
+//! `scripts/scenarios.sh replay` measures the effect on live hooks.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;

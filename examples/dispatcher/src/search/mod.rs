@@ -1,4 +1,11 @@
 //! Finds hooks with a bounded scan of the ranges that the index cannot rule out.
+//!
+//! The index covers times, event ids, event types, sources and tenants, in blocks of 1,000 hooks.
+//! The sink, state, error code and body text are scanned. A text search ignores ASCII case, and
+//! also looks inside forms, JSON escapes and gzip.
+//!
+//! One page examines about 20,000 hooks or 64 MiB. A long scan yields to ingest, so a search is
+//! much faster with an indexed criterion.
 
 mod excerpt;
 pub(super) mod index;

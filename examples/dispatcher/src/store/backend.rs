@@ -2,8 +2,23 @@
 //!
 //! Sinks are named as operators know them, except where the type is [`SinkId`].
 //!
-//! Each database implements [`Backend`]. `sql` implements its supertraits once for both. A new
-//! operation gets a case in `contract`.
+//! Each database implements [`Backend`]. `sql` implements its supertraits once for both.
+//!
+//! # Adding an operation
+//!
+//! 1. Declare the operation in a trait of this file, and its types in `../model/`.
+//! 2. Implement it once in `sql/`. Use `Storage::update` to change the state of deliveries, and
+//!    `read`, `write` or `write_all` for anything else. If the databases need different code,
+//!    declare it on `Backend`, and implement it in `sqlite/backend.rs` and `postgres/backend.rs`.
+//! 3. If it needs a schema change, follow the steps in `DATA-MODEL.md`.
+//! 4. Add a case to `contract/`, and run it on both databases:
+//!
+//! ```sh
+//! scripts/with_postgres.sh cargo test --lib store::contract -- --include-ignored
+//! ```
+//!
+//! To add a background job, list it in the table in `../jobs/mod.rs`, and start it in `monitor.rs`,
+//! `sqlite/maintenance.rs` or `postgres/tasks.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;

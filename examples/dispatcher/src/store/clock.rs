@@ -1,4 +1,9 @@
 //! The clock of a store.
+//!
+//! Retry limits, the expiry of event ids and retention all use this clock. On PostgreSQL it is the
+//! server's clock, regardless of the node's own. A forward step of the server's clock ages
+//! everything that is stored, but running nodes do not count the step toward retry limits. For
+//! SQLite, see `sqlite/clock_steps.rs`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

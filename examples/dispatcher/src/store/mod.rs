@@ -2,6 +2,9 @@
 //!
 //! Open a store with [`Store::open`], and add hooks with [`Store::keep`]. [`Store`] implements
 //! [`Outbox`], so a dispatcher can deliver from it.
+//!
+//! A claimed delivery is still pending, so a crash loses nothing, but the delivery may be sent
+//! twice. Give all programs that share a store the same routes; otherwise order is not guaranteed.
 
 // The host uses a store through the typed operations of `backend`, on the types of `model`. `sql`
 // implements the operations that both databases share. `sqlite` and `postgres` each implement

@@ -1,4 +1,18 @@
 //! Settings of a store.
+//!
+//! # Retention
+//!
+//! `store.keep` counts from a hook's acceptance, or from the last time that a route change moved it
+//! or filtered it out.
+//!
+//! `store.keep_bytes` measures the used part of the SQLite file without the quarantine, or
+//! PostgreSQL's hooks before compression. The effective limit is at least the uncompressed size of
+//! all pending deliveries and dead letters plus a quarter of `keep_bytes`, so that a failing tenant
+//! leaves the others some history.
+//!
+//! Early deletion takes the oldest delivered and discarded hooks first, and filtered or moved hooks
+//! last. The event id of a discarded or filtered hook is deleted with it, so that the sender can
+//! send the hook again.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! The worker's interface in every release, on messages and a claim folder that 0e7d60a wrote.
-//! See `docs/compatibility.md`.
+//! See `CONTRIBUTING.md`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The containment rules of `docs/guarantees.md`, as assertions over two traces.
+//! The containment rules of `src/dispatch/scheduler/`, as assertions over two traces.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

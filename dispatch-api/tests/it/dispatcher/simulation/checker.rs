@@ -1,4 +1,4 @@
-//! The delivery invariants of `docs/guarantees.md`, as assertions over a trace.
+//! The delivery invariants of `src/dispatch/scheduler/`, as assertions over a trace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -3,6 +3,12 @@
 //! Each seed generates a [`Scenario`], `world` runs it and records a trace, and `checker` checks
 //! the trace against the delivery invariants. `SIMULATION_SEEDS` selects the seeds: `17` or
 //! `0..50000`.
+//!
+//! This command runs one seed and prints its trace:
+//!
+//! ```sh
+//! SIMULATION_SEEDS=17 cargo test --test it every_seed -- --nocapture
+//! ```
 
 mod checker;
 mod outbox;

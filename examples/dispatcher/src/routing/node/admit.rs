@@ -1,4 +1,12 @@
 //! Gives a new hook its lanes, and routes it again if the store finds those outdated.
+//!
+//! A hook that is sent after an API call has returned must follow that change on every node. On
+//! PostgreSQL, the statement that stores a received hook therefore checks that its source and
+//! tenant have not changed since the node's epoch. If they have, the node reads the routes and
+//! chooses again, or responds with 503.
+//!
+//! For the same reason, a node reads the stored tenants and sources before it responds with 404. It
+//! does so at most every 20 ms, and responds with 503 if it cannot read them within a second.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,14 @@
 //! Routing on one node: the locks around its state, and the I/O that applies the rules to a store.
+//!
+//! Routing runs inside the dispatcher's claims, so it applies to every program that uses a built-in
+//! store. Embedding programs and `send` take no part in the agreement of a rollout, and do not
+//! replace the routes of `serve`. They use trial lanes, which are rolled back when the program
+//! leaves. Order is therefore guaranteed only if all programs on a store have the same routes.
+//! While no `serve` node is running, an embedding program that has the active routes takes them
+//! over.
+//!
+//! A custom `Outbox` does not use this module. Its deliveries move when they are claimed, so they
+//! first wait for their backoff, and can be overtaken.
 
 mod admit;
 mod again;

@@ -1,4 +1,12 @@
 //! Recognizes the sinks that a file has renamed, so that references to them can follow.
+//!
+//! The references are those of API-managed tenants and sources. A reload is rejected if it would
+//! remove a referenced sink. It is also rejected if it would rename such a sink and give the old
+//! name to another; that change takes two reloads. If a sink is removed and another takes its name,
+//! the references pass to the new sink.
+//!
+//! At startup, a missing sink leaves the tenant broken. During a rollout, an API write is rejected
+//! if it uses a name that the two configuration files give to different sinks.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,7 @@
 //! Moves requeued deliveries whose sinks have left their routes.
+//!
+//! A duplicate, resend or replay marks the deliveries that it requeues, in the same transaction.
+//! The leader moves the marked deliveries, unless the resend or replay has already done so.
 
 use super::progress::{MarkerScan, Work};
 use super::router::Router;

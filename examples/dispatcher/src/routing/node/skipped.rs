@@ -1,4 +1,7 @@
 //! The deliveries that a node's claims pass over, and when they are examined again.
+//!
+//! A node passes over an unrouted hook once. It reads the hook again only when the hook's route
+//! changes or its waiting time ends.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Keeps a node's view current, and stores its routes when it has the mandate.
+//!
+//! On PostgreSQL, a node that lags cannot claim for a tenant whose stored definition is newer than
+//! the node's copy.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;

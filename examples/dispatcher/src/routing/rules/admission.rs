@@ -1,4 +1,20 @@
 //! Decides whether the new hooks of a source and tenant can be routed yet, and by which version.
+//!
+//! Received and enqueued hooks get their sinks by the same rules. An enqueued hook waits in the
+//! lane `(unrouted)` until a node can route it:
+//!
+//! - If the active version has its source and tenant, it is routed at once.
+//! - If only a canary has one of them, that canary routes it, even after a restart of up to five
+//!   minutes.
+//! - If the active version lacks its tenant, and no canary has had the tenant for five minutes, it
+//!   goes to the source's sinks. At a sink that keeps order, it follows any backlog that a canary
+//!   has left.
+//! - If the active version lacks its source, or its tenant was removed or deleted together with the
+//!   tenant's own sinks, it is dead-lettered after five minutes without a rollout.
+//!
+//! A node that cannot load a tenant or source gives its received hooks the sinks of the stored
+//! route, which is the last one that worked. If there is no stored route, they wait like enqueued
+//! hooks. Hooks that are received once a route exists can overtake those that are still unrouted.
 
 use super::agreement::{Peer, Role};
 use super::view::View;

@@ -1,4 +1,29 @@
 //! Decides where a stored delivery belongs. Claims, transfers, replays and previews all ask here.
+//!
+//! After a route change, the pending deliveries of a sink are treated as follows.
+//! `table/pairing.rs` defines a sink's *pair* and the sinks that *joined*.
+//!
+//! - If the sink keeps its destination, its deliveries stay in their order.
+//! - If its pair has another destination, the deliveries that the pair's filter selects move there.
+//!   The others are offered to the sinks that joined.
+//! - If it has no pair, its deliveries are offered to every sink that joined, through that sink's
+//!   filter.
+//! - If it has no pair and no sink joined, each delivery moves to the route's sinks that select the
+//!   hook and have no delivery of it. If there is no such sink, it is dead-lettered as
+//!   `RouteRemoved`.
+//! - If the source was removed, its deliveries are dead-lettered as `NoRoute`.
+//!
+//! A moved delivery starts again at its first attempt. If the new sink already has a delivery of
+//! that hook, the two merge, and a dead-lettered or discarded one is requeued. A dead letter of the
+//! old sink moves only when it is requeued. A moved or enqueued delivery is ordered by the time at
+//! which its hook was accepted, and a replayed one by the time of its replay.
+//!
+//! # Removed tenants
+//!
+//! When a tenant is removed from the configuration file, its deliveries at shared sinks are still
+//! sent. Hooks that were accepted for its own sinks never go to other sinks: they are dead-lettered
+//! as `TenantRemoved`, even when they are replayed. Requests that were quarantined while it had its
+//! own sinks are not released. An empty `[tenants.NAME]` returns the tenant to the shared route.
 
 use dispatch_api::routes::{no_route, route_removed, tenant_removed};
 use dispatch_api::{Envelope, SinkError};

@@ -1,4 +1,12 @@
 //! Decides whether a sink of an operator's choice takes a hook.
+//!
+//! `replay --to` creates an ordinary delivery, which follows route changes, only if the sink is on
+//! the hook's route and the hook has been routed to some sink before.
+//!
+//! Any other delivery that it creates follows the sink's name. If the sink is removed or gets
+//! another destination, the delivery moves to the sink that now has that name, provided that this
+//! sink takes the hook. Otherwise the delivery is dead-lettered as `RouteRemoved`. It is always
+//! dead-lettered if the hook was once routed to the chosen sink.
 
 use dispatch_api::Envelope;
 

@@ -2,6 +2,15 @@
 //!
 //! A successor to which the pause cannot pass gets no transfer. The transfers of other routes from
 //! the same sink must then leave its deliveries alone.
+//!
+//! When a paused sink is replaced, the pause passes on if that stops no unrelated deliveries:
+//!
+//! - If the new sink is on no other route, the new sink is paused.
+//! - If only one tenant's route changed, that tenant is paused.
+//! - Otherwise the backlog stays at the old sink until that sink is resumed, and new hooks overtake
+//!   it. A delivery that is requeued later follows its route regardless of this pause.
+//!
+//! Pausing or resuming a sink begins an epoch, so neither can race with a swap.
 
 use super::view::View;
 use crate::model::{Delivery, OpenTransfer, Outcome, Scope, SinkId};

@@ -2,6 +2,19 @@
 //!
 //! A state machine without I/O or a clock. It works in rounds, in which each backlog gets a few
 //! pages.
+//!
+//! A move takes four steps. Each step can be repeated, so a move continues after a crash.
+//!
+//! 1. A node stores the new routes as the next epoch, with a transfer for each backlog that leaves
+//!    a sink. If the successor keeps order, no node claims from the old lane or the new one.
+//! 2. Each node reads the epoch, waits for the writes that it routed earlier, and confirms the
+//!    epoch.
+//! 3. The leader moves the unclaimed deliveries in short transactions.
+//! 4. The transfer ends when a scan that began after step 2 finds nothing to move.
+//!
+//! If the new sink keeps order or is a template, it receives nothing from the affected tenants
+//! until the old requests have finished and the backlog has moved. The backlog is then sent first.
+//! If a sink is removed without a successor, the route's other ordered sinks wait in the same way.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::iter::{once, repeat};

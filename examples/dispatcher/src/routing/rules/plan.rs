@@ -1,5 +1,14 @@
 //! Turns new definitions of routes into a change of the active routes: it gives each sink its id,
 //! extends the histories, and lists the backlogs that must move.
+//!
+//! An *id* identifies a sink at one destination. It is the sink's first name, or `NAME#N` if that
+//! name was taken. Deliveries and pauses are stored under the id, while the API and the commands
+//! use names.
+//!
+//! A renamed sink keeps its id, and a sink with a new destination gets a new one. A new sink
+//! inherits the id of a former sink with the same destination if it replaces that sink in a route,
+//! or if the route once had that sink under the same name. It never inherits an id that another
+//! sink has.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

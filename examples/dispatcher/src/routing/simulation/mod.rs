@@ -6,6 +6,15 @@
 //!
 //! `SIMULATION_SEEDS` selects the seeds: `0..50000`, or `17` to print the trace of one.
 //! `SIMULATION_SECONDS` runs seeds for that long, from the first selected one.
+//!
+//! Scenarios include rollouts, canaries that restart or are corrected, API changes, scaling to
+//! zero, backlogs that move in many steps, and nodes that crash, freeze or lose the database.
+//! Pauses and preclaims are not simulated. A run reports what it skipped, and a failure prints its
+//! seed.
+//!
+//! ```sh
+//! SIMULATION_SECONDS=1800 cargo test --lib routing::simulation::every -- --nocapture
+//! ```
 #![allow(clippy::print_stdout, reason = "a failure prints its trace")]
 
 mod checker;

@@ -1,4 +1,10 @@
 //! Decides which of a route's new sinks succeed its old ones.
+//!
+//! Old and new sinks are paired one to one: first by id, then by name and destination, then by
+//! destination, and finally by name. A new sink that is left without a pair has *joined* the route.
+//!
+//! A source's list of sinks and a tenant's own list have separate histories. If a tenant has
+//! switched from one list to the other, the list that it left is paired with its current one.
 
 use std::cell::OnceCell;
 use std::collections::{HashMap, VecDeque};

@@ -1,4 +1,6 @@
 //! One route: its sinks, and which of them took the place of its former ones.
+//!
+//! A route records the successors of its last 64 former sinks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,10 @@
 //! again and again. Such a node takes the lane only after one delivery has stayed first and unclaimed
 //! for [`HANDOVER_WAIT`]. That does not happen while a peer delivers, and always happens if none does,
 //! so the node need not know why its peers take nothing.
+//!
+//! A node starts to yield a lane when a first attempt in it fails, and stops when one of its
+//! attempts there ends as a delivery or a dead letter. To find out whether it has recovered, the
+//! node competes for the lane again after one minute, and then every five minutes.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Groups the queued hooks into transactions.
+//!
+//! Sharing a transaction delays a hook's response by up to 10 ms.
 
 use std::time::Duration;
 

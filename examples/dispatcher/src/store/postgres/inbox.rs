@@ -1,4 +1,7 @@
 //! Turns the rows that `dispatch.enqueue` writes to the inbox into hooks.
+//!
+//! That function writes only to `inbox` and `repeats`. Nodes take the rows round-robin by tenant,
+//! so one tenant's bulk load delays no other tenant.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,4 +1,14 @@
 //! A node's membership in the cluster: its lease and leadership.
+//!
+//! A lease lasts 15 seconds and is renewed every 3 seconds. A node starts no attempt without one.
+//! When a lease expires, the other nodes release that node's claims. They release its unordered
+//! claims earlier, as soon as its sessions have ended. The oldest live node is the *leader*, which
+//! runs retention and replays.
+//!
+//! A node registers with the schema version that it was built for, and a trigger rejects versions
+//! older than that of release 0.1.1. The migration that raises this minimum locks `nodes`, and
+//! fails if an older node has a lease. An expired lease is never renewed, so such a node cannot
+//! return.
 
 use std::time::Duration;
 

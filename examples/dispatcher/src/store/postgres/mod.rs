@@ -7,6 +7,14 @@
 //!
 //! A lane is the deliveries of one sink and tenant. If the sink is ordered, the lane has one owner
 //! at a time: the node that has some of its deliveries in flight.
+//!
+//! Three rules prevent lock conflicts:
+//!
+//! 1. A settlement locks the node's row before any delivery, so an expired node cannot obstruct its
+//!    successor.
+//! 2. Ingest locks event ids in sorted order, so two nodes cannot deadlock.
+//! 3. Ingest stops waiting for a lock long before `deadlock_timeout`, so PostgreSQL does not abort
+//!    an application's transaction to resolve a deadlock.
 
 mod backend;
 mod batches;

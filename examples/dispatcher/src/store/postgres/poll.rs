@@ -1,4 +1,7 @@
 //! Keeps the cursors of the lanes current: other nodes store, release and end deliveries too.
+//!
+//! A node polls every 750 ms, and reads only the lanes that a trigger has listed in `lane_changes`
+//! since its last poll. It reads all lanes once a minute, and after a crash or a failover.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Records the outcome of claimed deliveries, and releases the lanes that have none left in flight.
+//!
+//! Successful deliveries share one settlement every 50 ms, and those that are not yet settled are
+//! sent again after a crash. A node settles sooner after a failure, after a claim from the
+//! database, while it has an ordered delivery in flight, and when it is near a limit on its claims.
 
 use std::collections::HashSet;
 

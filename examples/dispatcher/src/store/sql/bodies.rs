@@ -1,4 +1,8 @@
 //! The index of claim-check bodies. `claims.gone_at` is the time at which a body expires.
+//!
+//! A body outlives its hook, and stays for at least `store.keep` plus `claim_check.redeem_grace_ms`
+//! after its last delivery. When `keep` is lowered, the bodies of deleted hooks expire within the
+//! new period. Bodies that `send` wrote without storing their hooks are never deleted.
 
 use std::time::Duration;
 

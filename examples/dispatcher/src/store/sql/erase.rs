@@ -1,4 +1,24 @@
 //! Erases a tenant's data in short transactions. Every step is idempotent.
+//!
+//! The transaction that deletes a tenant also records its erasure in `ended_tenants`. The leader
+//! retries an unfinished erasure every five seconds, and spares the data of a new tenant with the
+//! same name. An erasure has three stages:
+//!
+//! 1. *Rows.* The whole store is read, and the tenant's rows are deleted. Meanwhile the API rejects
+//!    the tenant's name with 409.
+//! 2. *Bodies.* The tenant's bodies are deleted from the claim-check store.
+//! 3. *Remnants.* SQLite leaves deleted data in free pages, so `sqlite/rewrite.rs` replaces the
+//!    file.
+//!
+//! # What remains
+//!
+//! The names of the tenant and its sinks remain in the stored routes, and its counts remain in the
+//! charts. The indexes keep up to 36 bits of each key's hash.
+//!
+//! On SQLite, the old file's blocks are freed but not overwritten. The response names any
+//! `PATH.replaced-TIME` files that restores have left, which the operator must delete. On
+//! PostgreSQL, deleted rows remain in archived WAL, and in the data files until their space is
+//! reused or `VACUUM FULL` runs.
 
 use std::time::Duration;
 

@@ -1,4 +1,27 @@
 //! The record of a tenant in `ended_tenants`, and the changes of its owner and state.
+//!
+//! # Deleted tenants
+//!
+//! Deleting a tenant through the API ends its *life*. A new tenant with that name starts another
+//! life, whether the API or the configuration file defines it, and inherits no hooks, event ids,
+//! quota usage or pauses. A tenant's tokens see only its own life in hooks, dead letters, the
+//! quarantine, replays, outages, rejections, charts and claim-check bodies. Tokens for all tenants
+//! see every life.
+//!
+//! Hooks that arrive before the name is reused belong to the deleted tenant. Those that are still
+//! pending when it is reused are dead-lettered, which an API write and its dry run report. Only
+//! `replay --to` sends a deleted tenant's hooks, and its quarantined requests are never released.
+//! Its consumers can fetch their claim-check bodies until the name is reused.
+//!
+//! A tenant that was removed from the configuration file, or was never declared, lives until it is
+//! deleted. If it is defined again before that, it is the same tenant.
+//!
+//! # Changes of owner
+//!
+//! Only the API can end a tenant that the API created. If the active configuration file sets that
+//! tenant's sinks, the stored definition is emptied and never applies again. If a later file drops
+//! the tenant, the tenant is broken: its hooks are accepted, and stay pending until the API sets
+//! its sinks again.
 
 use async_trait::async_trait;
 

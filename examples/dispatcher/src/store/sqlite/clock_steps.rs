@@ -1,4 +1,15 @@
 //! Follows forward steps of the system's clock, without letting them use up deadlines.
+//!
+//! The store's clock follows a forward step within a second, but never goes back. After a wrong
+//! step forward, its times therefore stay ahead.
+//!
+//! A step of a minute or more while the store is open, including a suspension of the machine, ends
+//! backoffs. It does not count toward:
+//!
+//! - the retry limit and the grace period of pending deliveries;
+//! - the expiry of quarantined requests, or of the event ids of the last 100,000 hooks since
+//!   startup;
+//! - `store.keep`, until the next restart.
 
 use std::sync::atomic::Ordering;
 

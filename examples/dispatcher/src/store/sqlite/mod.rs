@@ -1,4 +1,7 @@
 //! SQLite: one thread owns the database, and writes all that waits for it in one transaction.
+//!
+//! Only one process can use the store, which it locks through `PATH.lock`. A hook that fails its
+//! checksum becomes a dead letter with the code `Damaged`.
 
 mod backend;
 mod backlog;

@@ -4,6 +4,10 @@
 //! `secure_delete` would slow all retention, and miss what was deleted before it was turned on.
 //!
 //! The original stays authoritative until one atomic rename, so a crash at any point loses nothing.
+//!
+//! A rewrite follows an erasure or a change of the encryption key. It needs disk space for the
+//! copy, which the dry run of an erasure checks, and it waits while another process has the file
+//! open.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

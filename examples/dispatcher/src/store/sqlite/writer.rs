@@ -1,4 +1,10 @@
 //! The thread that owns the database: one transaction for all that waits to be written.
+//!
+//! Concurrent hooks and settlements share a transaction, which is synced before any of them is
+//! acknowledged. Under load, a small transaction waits 200 µs for more hooks.
+//!
+//! This thread also checkpoints the write-ahead log, because a failed sync in a concurrent
+//! checkpoint could lose acknowledged hooks.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;

@@ -1,7 +1,19 @@
 //! The interfaces of every release keep working, and every stored format still opens.
 //!
 //! The data files in `tests/compat` are frozen: when a test here fails, fix the program. See
-//! `docs/compatibility.md`.
+//! `CONTRIBUTING.md`.
+//!
+//! Each release has a folder there, which is named after its commit and recorded from its binary.
+//! The tests run all folders, so a new one needs only what the earlier ones lack:
+//!
+//! - `flags.txt` has command lines, each with the defaults of its flags.
+//! - `configs/` has every configuration key and keyword value, except Kafka's.
+//! - `routes.ndjson` has requests to a node on the release's store fixture, and the responses.
+//!   Statuses, error codes, totals, field names and types must match.
+//! - `metrics.txt` has the names, types and labels of the metrics.
+//! - `sql.txt` has the signatures of `dispatch.enqueue` and the columns of `dispatch.backlog`.
+//!
+//! `src/store/DATA-MODEL.md` explains how to write a store fixture.
 
 mod cli;
 mod files;

@@ -120,7 +120,7 @@ async fn every_sqlite_format_is_restored_into_postgres_whole() {
 /// The other tests require that the newest fixture has the current version.
 #[test]
 fn the_data_model_lists_every_table() {
-    let page = include_str!("../../../../../docs/data-model.md");
+    let page = include_str!("../../../src/store/DATA-MODEL.md");
     for (store, fixture) in [("SQLite", "sqlite"), ("PostgreSQL", "postgres")] {
         let mut documented = BTreeSet::new();
         for cells in page

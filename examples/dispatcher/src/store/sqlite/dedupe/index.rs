@@ -2,6 +2,10 @@
 //!
 //! When memory holds too many, a cursor that cycles through the hashes moves some to their buckets.
 //! Each page write therefore stores many entries. At startup, memory is rebuilt from `dedupe_keys`.
+//!
+//! The hashes are salted and have 32 bits, so every match is compared with the full key. The recent
+//! entries take up to 16 MiB. Beyond 8 million live keys, the number of page writes per key grows
+//! with the size of the index.
 
 use std::collections::BTreeSet;
 

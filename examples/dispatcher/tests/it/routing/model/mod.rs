@@ -1,4 +1,4 @@
-//! The reference model: the rules of `docs/guarantees.md`, without any code of the service.
+//! The reference model: the guarantees in `src/routing/mod.rs`, without any code of the service.
 //!
 //! After each step the model is settled: a delivery is pending only if it is paused or its URL
 //! responds with 503. Where the rules allow several outcomes, [`Choices`] yields a model for each,
