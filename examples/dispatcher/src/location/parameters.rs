@@ -130,7 +130,7 @@ impl Builder {
             // The dispatcher sets its own name and encoding.
             ("fallback_application_name" | "client_encoding", _) => {}
             _ if DRIVER_PARAMETERS.contains(&name) => self.pass(name, value)?,
-            _ => return Err("unsupported connection parameter; see docs/postgres-connections.md"),
+            _ => return Err("unsupported connection parameter; see docs/postgres.md#connections"),
         }
         Ok(())
     }

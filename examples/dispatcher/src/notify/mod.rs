@@ -1,6 +1,17 @@
 //! Sends the problems of the status to the sinks of `[notify]`.
 //!
 //! Notifications bypass the store and the dispatcher, so they can report the store's failure.
+//!
+//! The outages of each shared sink, and the rejections of each source in the configuration file, are
+//! separate problems. The sinks of single tenants and the API-managed sources share one problem per
+//! kind, as do more than three sinks that fail together. A message lists up to 100 sinks, sources and
+//! tenants each. A problem is sent again when it becomes critical, when its extent or the extent of
+//! its critical part doubles, or when the last message named none of its current sinks. A restart
+//! does not repeat a message.
+//!
+//! While a notification is being retried, later changes are not queued: the sink receives the current
+//! state once it works. The failure is itself a warning, which the other notification sinks receive.
+//! After a permanent rejection, that warning lasts until the next success or reload.
 
 mod machine;
 mod notice;

@@ -2,6 +2,16 @@
 //!
 //! A replay stores a list of its entries, each under the lane that it will go to (`list`). It takes
 //! entries from the lanes that have room (`run`, `window`), and queues them as ordinary deliveries.
+//!
+//! A replay of dead letters lists them all before it queues the first, so that each tenant's hooks
+//! are queued in the order of their acceptance. Deleting a tenant or a source ends its part of a
+//! replay. Discarding a replayed delivery that failed restores its earlier success, which the API
+//! shows as `delivered_at`, even if the delivery has since moved to another sink.
+//!
+//! `replay --to` skips the hooks that are already pending at the chosen sink. It applies the filter
+//! that the sink has on the hook's route, or else on another route of the tenant or of a shared
+//! source. A hook that every filter had rejected still counts as filtered afterwards. A later replay
+//! or resend repeats a delivery outside the hook's route only if `--sink` names its sink.
 
 mod list;
 mod pace;

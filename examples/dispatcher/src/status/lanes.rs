@@ -1,4 +1,8 @@
 //! Derives the state of each tenant at a sink from its stored retries and what all nodes have seen.
+//!
+//! A lane is failing while any pending hook has been failing for 3 seconds, even if later hooks
+//! succeed or the node restarts. The retries of a paused lane do not count against its sink. With
+//! thousands of failing tenants, the states can be up to 15 seconds old.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

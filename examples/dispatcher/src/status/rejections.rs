@@ -1,4 +1,8 @@
 //! Distinguishes rejected hooks from the stray requests that every public address receives.
+//!
+//! Rejections are reported for an hour. Five of them become critical if the source has accepted no
+//! hook since, and are then reported for up to 24 hours. Unsigned requests at a source that worked
+//! within 24 hours cause at most a brief warning, unless the source quarantines them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
