@@ -1,4 +1,69 @@
 #![doc = include_str!("../README.md")]
+//!
+//! ## The contract
+//!
+//! Every destination implements [`Sink`], which has three required methods:
+//!
+//! ```rust
+//! # use {async_trait::async_trait, std::fmt::Debug, tokio::time::Instant};
+//! # use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Receipt, SinkError};
+//! #[async_trait]
+//! pub trait Sink: Debug + Send + Sync + 'static {
+//!     async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError>;
+//!     fn guarantees(&self) -> Guarantees; // durability, order, deduplication, limits
+//!     async fn drain(&self, deadline: Instant) -> DrainReport;
+//! }
+//! ```
+//!
+//! `Ok` from a [durable](Sink::durable) sink means that the destination has stored the message. The
+//! [`ErrorClass`] of an error tells the caller what to do:
+//!
+//! | Class | Action |
+//! |---|---|
+//! | `Permanent` | Dead-letter the message. |
+//! | `Config` | Dead-letter the message, and alert an operator. |
+//! | `RetryAfter` | Wait for at least the error's delay, and then retry. |
+//! | `Transient` | Retry according to your [`retry`] policy. |
+//!
+//! If an error has [`Outcome::Unknown`], the destination may have stored the message, so a retry
+//! can create a duplicate.
+//!
+//! ## Which call to use
+//!
+//! Start with [`Sender`] and [`Consumer`](consume::Consumer). The following calls give you more
+//! control:
+//!
+//! | Task | Call |
+//! |---|---|
+//! | Send to each tenant's own queue, and [swap it](#route-and-swap) while it is in use | [`Sender::for_routes`] |
+//! | Deliver stored messages in the background, with strict order, rate limits and circuit breakers | [`Dispatcher`](dispatch::Dispatcher), which can read [your own table](dispatch) |
+//! | Make one attempt at a sink, and retry by your own rules | [`deliver_contained`] |
+//! | Make one attempt at each sink of a route | [`deliver_batched`](routes::TenantRoutes::deliver_batched), or [`deliver`](routes::TenantRoutes::deliver) to bypass batching |
+//! | Call a tenant's sinks yourself | [`select`](routes::TenantRoutes::select) |
+//! | Choose how each message is settled | [`Consumer::run_source`](consume::Consumer::run_source) |
+//! | Write your own receive loop | [`Subscription::receive`](consume::Subscription::receive) |
+//!
+//! ## Plugins
+//!
+//! A program that uses plugins is called a *host*. A host links a plugin with a declaration such as
+//! `use sink_sqs as _;`. Without it, the linker drops the plugin, and the registry reports an
+//! unknown kind. You can also list the plugins explicitly, as in
+//! `Registry::with([&sink_sqs::PLUGIN])`. Queue sources are registered in the same ways, in a
+//! [`SourceRegistry`](consume::SourceRegistry).
+//!
+//! All plugins of a program must depend on the same version of this crate. Cargo rejects a second
+//! version with an error that mentions `links = "dispatch-api"`.
+//!
+//! | Reader | Task | Start with |
+//! |---|---|---|
+//! | Plugin author | Add a destination | [`Publish`](plugin::Publish), [`SinkError`], [`message`] |
+//! | | Send in batches | [`SinkCore`](plugin::SinkCore), [`batch`] |
+//! | | Add a queue to consume | [`Source`](consume::Source) |
+//! | Host author | Build sinks by name | [`Registry`](plugin::Registry), [`HostServices`](plugin::HostServices) |
+//! | | Wrap a sink | [`InterceptedSink`](plugin::InterceptedSink) |
+//! | | Route, filter and swap | [`routes`], [`filter`], [`field`] |
+//! | | Store large bodies elsewhere | [`claim`] |
+//! | | Route a sink that was built in Rust | [`BuiltSink::new`](plugin::BuiltSink::new) |
 
 mod adaptive;
 pub mod batch;

@@ -255,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_has_every_code_beside_its_class() {
-        let readme = include_str!("../README.md");
+    fn the_documentation_has_every_code_beside_its_class() {
+        let tables = include_str!("errors.md");
         for row in TABLE {
             let code = row.meaning.code;
             let beginning = match row.meaning.class {
@@ -266,7 +266,7 @@ mod tests {
                 Transient if code == "InternalFailure" => "| transient | unknown |",
                 Transient => "| transient | by status |",
             };
-            let mut lines = readme.lines().filter(|line| line.starts_with(beginning));
+            let mut lines = tables.lines().filter(|line| line.starts_with(beginning));
             assert!(
                 lines.any(|line| line.contains(&format!("`{code}`"))),
                 "{code}"

@@ -1,4 +1,4 @@
-//! Metrics, spans and rate-limited warnings of the sink and the source. The README lists the
+//! Metrics, spans and rate-limited warnings of the sink and the source. `metrics.md` lists the
 //! metrics.
 
 use std::collections::BTreeMap;

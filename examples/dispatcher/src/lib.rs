@@ -69,7 +69,7 @@ pub use crate::ingest::fuzz_verify;
 pub use crate::ingest::{Capture, HttpSettings, Ingest, Sources};
 pub use crate::store::Store;
 
-/// Runs the page's example as a doctest.
+/// Runs the page's examples as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/embedding.md")]
-struct EmbeddingGuide;
+#[doc = include_str!("../../../docs/library.md")]
+struct LibraryGuide;

@@ -127,10 +127,10 @@ async fn the_status_says_whether_the_hook_is_stored_after_retries() {
 }
 
 #[test]
-fn the_embedding_guide_quotes_this_program() {
+fn the_library_guide_quotes_this_program() {
     let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
     let program = words(include_str!("main.rs"));
-    let guide = include_str!("../../../docs/embedding.md");
+    let guide = include_str!("../../../docs/library.md");
     let blocks = Vec::from_iter(guide.split("```rs\n").skip(1));
     assert!(!blocks.is_empty());
     for block in blocks {

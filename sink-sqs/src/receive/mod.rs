@@ -32,11 +32,98 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 
 /// A queue source that consumes one SQS queue. It does not contact SQS until it is opened.
 ///
-/// Pass it to [`Consumer::run_until`](dispatch_api::consume::Consumer::run_until).
+/// Pass it to [`Consumer::run_until`](dispatch_api::consume::Consumer::run_until). The consumer
+/// waits for a queue that is missing, and opens the queue again if it is deleted and recreated. The
+/// `Debug` output omits credentials.
 ///
-/// With [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
-/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), opening it sets the queue's
-/// redrive policy. Otherwise the queue's own applies. `Debug` omits credentials.
+/// # Settlement
+///
+/// To choose how each message is settled, pass a [`Handler`](dispatch_api::consume::Handler) to
+/// [`run_source`](dispatch_api::consume::Consumer::run_source):
+///
+/// ```rust,no_run
+/// use dispatch_api::consume::{Consumer, ConsumerSettings, Received, Settlement, SourceExt as _, Stop};
+/// use std::{sync::Arc, time::Duration};
+///
+/// # async fn consume(url: &str) -> Result<(), Box<dyn std::error::Error>> {
+/// let queue = sink_sqs::SqsQueue::for_queue(url)?.max_attempts(5).dead_letter("orders-dead");
+/// let handler = |received: Received| async move {
+///     match received.attribute("kind") {
+///         Some("order") => Settlement::Ack,
+///         _ => Settlement::RetryAfter(Duration::from_secs(60)),
+///     }
+/// };
+/// // The circuit breaker keeps an outage behind the handler from using up all attempts.
+/// let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
+/// let stop = Stop::new(); // To shut down, call `by(deadline)` on a clone.
+/// consumer.run_source(Arc::new(queue), Default::default(), handler, stop).await?;
+/// # Ok(()) }
+/// ```
+///
+/// | Settlement | Request | Effect |
+/// |---|---|---|
+/// | `Ack` | `DeleteMessage` | The message is deleted. A failed request is retried for up to a minute. |
+/// | `Retry` | `ChangeMessageVisibility` | The message becomes visible immediately. |
+/// | `RetryAfter` | `ChangeMessageVisibility` | The message becomes visible after the delay, which is rounded up to whole seconds and ends at most 12 hours after the receive. |
+/// | `Drop` | `DeleteMessage` | The message is deleted. |
+/// | None | None | The message becomes visible when its visibility timeout expires. |
+///
+/// On the last attempt that a redrive policy allows, `RetryAfter` and `Drop` make the message
+/// visible immediately instead. The next receive then moves it to the dead-letter queue.
+///
+/// With the option `batch_settlement`, up to ten settlements share a request, and each still has
+/// its own result. On a standard queue, a `Consumer` delays an ack to fill the batch while other
+/// messages are unsettled. The delay is at most one second, and at most a quarter of the visibility
+/// timeout. Every other settlement is sent immediately, unless eight requests are already in
+/// flight.
+///
+/// # Visibility timeout
+///
+/// The subscription extends a message's visibility timeout until the message is settled, for up to
+/// 12 hours. If it cannot extend the timeout, [`Lease::lost`](dispatch_api::consume::Lease)
+/// returns, and any settlement other than an ack fails with `Lost`.
+///
+/// # Dead-letter queues
+///
+/// By default, the queue's own redrive policy applies. The subscription reads the policy when it
+/// opens, so restart your consumers after you change it. `Received::is_last_attempt` is true for
+/// the last delivery that the policy allows.
+///
+/// To declare a policy instead, call
+/// [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
+/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), which takes a queue's name, URL
+/// or ARN. The subscription writes this policy to the queue when it opens, and fails to open if it
+/// cannot.
+///
+/// SQS counts every receive of a message as an attempt. A FIFO queue with a redrive policy is
+/// therefore read one message per request, so that a failing message does not use up the attempts
+/// of the messages behind it.
+///
+/// You can consume a queue without the permission `sqs:GetQueueAttributes` if you set
+/// `visibility_ms` and declare no policy. Because the queue's policy is then unknown, the source
+/// logs a warning, `Drop` always deletes the message, and a FIFO queue is read one message per
+/// request.
+///
+/// # Received messages
+///
+/// Attributes of the types `String` and `Number`, including their custom types, are available as
+/// text. The X-Ray trace header appears as the attribute `AWSTraceHeader`, unless the message has
+/// its own attribute of that name. A message whose digest does not match is counted in the
+/// [metrics](crate#metrics), and left in the queue for redelivery.
+///
+/// # Cancellation, runtimes and shutdown
+///
+/// `Subscription::receive` is cancel safe: the next call takes over the open poll and its messages.
+/// Those messages are released if no call follows within a minute, or if the subscription is closed
+/// or dropped.
+///
+/// A subscription works on any Tokio runtime. It polls and extends visibility timeouts on its own
+/// thread, so this work continues if a caller's runtime becomes idle or shuts down. In a test with
+/// a paused clock, it uses the caller's runtime instead.
+///
+/// A shutdown waits for the open polls for up to `wait_ms`, or until its deadline. A message that
+/// is retried or released during that time stays hidden until the polls have ended. Otherwise one
+/// of them could receive the message again and use up another attempt.
 #[derive(Clone)]
 pub struct SqsQueue {
     config: Arc<QueueConfig>,

@@ -42,11 +42,68 @@ const APPLICATION_LINGER_MS: u64 = 1;
 
 /// A sink that sends deliveries to one SQS queue.
 ///
-/// It sends them in batches, unless the option `batch` is false. A direct delivery is always sent
-/// in its own request; on a FIFO queue it first waits for the earlier messages of its group.
+/// Applications send through a [`Sender`](dispatch_api::Sender). Clones of a sink share their
+/// batches, and draining one clone drains them all. The sink never creates a queue.
 ///
-/// Applications send through a [`Sender`](dispatch_api::Sender). Clones share their batches, and
-/// draining one drains all.
+/// A delivery succeeds when SQS responds with status 200 and the MD5 digest of the body. Any other
+/// response is an [error](crate#errors), and the sender or the host decides whether to retry. The
+/// sink itself repeats a request only after SQS has rejected its signature or credentials.
+/// [`SqsSink::preflight`] validates and measures a message without sending it.
+///
+/// # Batching
+///
+/// A delivery waits for up to `batch_linger_ms` for its batch to fill. Batches are filled
+/// round-robin by tenant, and each message has its own result. With `batch = false`, every delivery
+/// is sent in its own request. A [direct](dispatch_api::DeliveryContext::direct) delivery is always
+/// sent in its own request, and the `batch_*` limits do not apply to it.
+///
+/// If a batch is rejected as too large, the sink splits it and sends the halves.
+///
+/// The options `batch_queue_max`, `batch_queue_max_bytes` and `batch_queue_tenant_max` limit the
+/// messages that wait to be sent. Beyond these limits, the sink rejects a delivery with
+/// `BatchQueueFull` and a retry delay. A `Sender` waits for room instead of returning that error.
+///
+/// Two sinks share batches if they have the same queue, credentials, settings and `HostServices`.
+/// On a FIFO queue, they share batches even if their settings differ, and the `batch_*` options of
+/// the newest sink in use apply. A sink is in use from its first batched delivery until it is
+/// drained.
+///
+/// # Attributes
+///
+/// Every attribute has the type `String`, and SQS allows ten per message. The library adds its own
+/// attributes, such as `ankusa_id`, which count toward the size of the message.
+///
+/// In the raw format, the library omits as many of its attributes as necessary to make room for
+/// yours. In the message format, it can omit only `ankusa_ordering_key` and `ankusa_event_type`. It
+/// always sends its other five to eight attributes, which leaves two to five for you.
+///
+/// # Message groups and order
+///
+/// On a FIFO queue, the group of a message is the first of these that is set:
+///
+/// 1. The message's own [group](dispatch_api::Outgoing::group).
+/// 2. The host's `ordering_key`, which is hashed if SQS would reject it as a group.
+/// 3. The option `message_group_id`, which defaults to the tenant and the source.
+///
+/// On a standard queue, `message_group_id` has no default, and takes precedence over
+/// `ordering_key`.
+///
+/// Unless `batch` is false, each group of a FIFO queue has at most one request in flight, so its
+/// messages arrive in the order in which their deliveries started. A batch is filled from as few
+/// groups as possible, which leaves the other groups free for concurrent requests. A direct
+/// delivery also waits for the earlier messages of its group. Its `timeout_ms` then counts from the
+/// group's last successful request.
+///
+/// By default, SQS throttles a FIFO queue above 300 requests per second. A
+/// [`Dispatcher`](dispatch_api::dispatch::Dispatcher) keeps the order of a group that is throttled.
+///
+/// # Deduplication
+///
+/// A FIFO queue drops a message if it has stored one with the same deduplication id in the last
+/// five minutes. The sink sets that id on every message to a FIFO queue, which overrides the
+/// queue's `ContentBasedDeduplication`. Unless you
+/// [set your own](dispatch_api::Outgoing::deduplication_id), the id is
+/// [derived from the hook's id](dispatch_api::DeliveryContext::deduplication_id).
 #[derive(Clone)]
 pub struct SqsSink {
     config: SinkConfig,

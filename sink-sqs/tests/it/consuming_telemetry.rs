@@ -54,12 +54,12 @@ async fn a_subscription_tells_what_it_receives_extends_settles_and_loses() {
     subscription.receive(NonZeroUsize::MIN).await.unwrap_err();
 
     let seen = seen(&snapshotter);
-    let readme = include_str!("../../README.md");
+    let tables = include_str!("../../src/metrics.md");
     for key in seen.keys() {
         let (name, _) = key.split_once('{').unwrap();
         assert!(
-            readme.contains(&format!("| `{name}` |")),
-            "{name} in the README"
+            tables.contains(&format!("| `{name}` |")),
+            "{name} in src/metrics.md"
         );
     }
     let consumed = |code: &str| {

@@ -1,4 +1,4 @@
-//! The sink's metrics, as listed in the README.
+//! The sink's metrics, as listed in `src/metrics.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -18,7 +18,7 @@ use super::aws::{Fault, HOST, Host, deadline, principal};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// The longest outage that the README promises to hide.
+/// The longest outage that the crate's documentation promises to hide.
 const MARGIN: Duration = Duration::from_secs(600);
 
 /// How long it promises to refresh a session without a sink.
