@@ -7,10 +7,17 @@
 # FEATURES adds cargo features, such as "kafka". PROGRAMS names a directory with prebuilt `dispatcher`
 # and `worker` binaries, and skips the build.
 #
-# Needs bash 4, GNU coreutils and GNU tar. For macOS, see docs/installation.md.
+# docs/quickstart.md shows how to install the archive. Outside a git repository, set DISPATCHER_COMMIT
+# to the commit that `dispatcher --version` should print.
+#
+# Needs Python 3, bash 4, GNU coreutils and GNU tar. On macOS, run the following first, and install the
+# archive with `sudo gtar` in place of `sudo tar`:
+#
+#   brew install bash coreutils gnu-tar
+#   export PATH="$(brew --prefix coreutils)/libexec/gnubin:$(brew --prefix gnu-tar)/libexec/gnubin:$PATH"
 set -euo pipefail
 if ((BASH_VERSINFO[0] < 4)) || [[ $(tar --version) != *GNU* ]] || ! install --version >/dev/null 2>&1; then
-    echo "release.sh: needs bash 4, GNU coreutils and GNU tar on the PATH; see docs/installation.md" >&2
+    echo "release.sh: needs bash 4, GNU coreutils and GNU tar on the PATH; for macOS, see the top of this script" >&2
     exit 1
 fi
 if [ $# -gt 1 ] || [[ ${1:-} == -* ]]; then

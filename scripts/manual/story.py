@@ -23,9 +23,12 @@ STOP = "kill $sqs_pid $serve_pid"
 
 
 class Page:
-    """Hands out each code block once, so that none is forgotten."""
+    """Hands out each code block once, so that none is forgotten.
 
-    def __init__(self, name: str) -> None:
+    The story must run every shell block, except those under the headings in `skip`.
+    """
+
+    def __init__(self, name: str, skip: tuple[str, ...] = ()) -> None:
         self._path = Path("docs", name)
         self.text = self._path.read_text()
         self._blocks: list[tuple[str, str, str]] = []
@@ -35,7 +38,7 @@ class Page:
         ):
             if found[1]:
                 heading = found[1]
-            else:
+            elif heading not in skip:
                 self._blocks.append((heading, found[2], textwrap.dedent(found[3])))
 
     def take(self, heading: str, language: str = "sh") -> str:
@@ -193,8 +196,15 @@ class Story:
 
 def follow(shell: str) -> None:
     require(programs_have_stopped(), "the default ports to be free")
-    names = ("quickstart.md", "tenants.md", "send.md", "maintenance.md")
-    pages = quickstart, tenants, send, maintenance = [Page(name) for name in names]
+    pages = quickstart, tenants, receiving, maintenance = (
+        Page(
+            "quickstart.md",
+            skip=("Install", "Develop a handler locally", "Installation options"),
+        ),
+        Page("tenants.md"),
+        Page("receiving.md"),
+        Page("maintenance.md"),
+    )
     with (
         tempfile.TemporaryDirectory() as folder,
         handler() as received,
@@ -203,7 +213,7 @@ def follow(shell: str) -> None:
         story = Story(shell, terminal, Path(folder))
         story.quickstart(quickstart)
         story.tenants(tenants, received)
-        story.send(send, received)
+        story.send(receiving, received)
         story.backup(maintenance, received)
     wait_until(programs_have_stopped, "the programs to end with their terminal")
     for page in pages:

@@ -1,4 +1,77 @@
 //! The message that every sink publishes: one JSON object, format version 1, and its metadata.
+//!
+//! [`Message`] describes each field, and [`Message::decode`] reads a message. `docs/consuming.md`
+//! in the repository has an example. This page states the exact encoding rules.
+//!
+//! # Fields
+//!
+//! - `tenant_id`, `content_type`, `dedupe_key`, `replay_id`, `verification`, `instance` and
+//!   `region` can be null.
+//! - `idempotency_key` is `tenant:source:dedupe_key`, or the hook's `id` if it has no event id.
+//!   Consumers must not parse it.
+//! - `traceparent` and `tracestate` hold the attempt's trace context if tracing is on, and the
+//!   sender's otherwise.
+//! - `event_type` and `ordering_key` are omitted if they are not configured, or if the message fits
+//!   only without them. The event type is truncated to 256 characters.
+//! - Exactly one of `body_base64` and `claim` is present. A sink with a claim check uses it if the
+//!   body exceeds `inline_max_bytes`, or if the message would exceed `max_message_bytes` even
+//!   without `event_type` and `ordering_key`.
+//!
+//! # Headers
+//!
+//! Names are in lower case, and the values of a repeated header are joined with a comma and a
+//! space. A value that is not UTF-8 is read as ISO-8859-1.
+//!
+//! [`HeaderForwarding`] selects the headers. `content-encoding` is always forwarded, because the
+//! body is delivered as it arrived. The following are never forwarded, even if they are listed:
+//!
+//! - The source's token, `authorization`, `proxy-authorization`, `cookie`, `set-cookie`,
+//!   `x-api-key`, `x-auth-token`, `x-gitlab-token`, `x-hook-secret` and
+//!   `x-telegram-bot-api-secret-token`.
+//! - Connection headers, `content-length`, `content-type` and `x-ankusa-*`.
+//!
+//! The credentials of proxies, such as `x-origin-verify`, are forwarded only if they are listed by
+//! name. A broad pattern such as `x-*` does not select them.
+//!
+//! # Attributes
+//!
+//! Attributes are sent as SQS message attributes, NATS headers or Kafka record headers.
+//!
+//! | Attribute | Present |
+//! |---|---|
+//! | `ankusa_id`, `ankusa_source_id`, `ankusa_idempotency_key`, `ankusa_message_version` | Always |
+//! | `content_type` | Always. It describes the message, so it is the hook's content type only in the raw format |
+//! | `ankusa_tenant_id` | If the hook has a tenant. Otherwise it is absent on SQS, and empty elsewhere |
+//! | `ankusa_dedupe_key`, `ankusa_replay_id` | If the field is set |
+//! | `ankusa_ordering_key`, `ankusa_event_type` | If the field is plain text of up to 256 bytes, and fits within the limit of 10 attributes |
+//! | `traceparent`, `tracestate` | Only in the raw format, on the conditions of the previous row |
+//! | `dispatch_redelivery` | On the copy that a Kafka consumer writes for a retry: `count=2;not_before=1767225600123;group=workers` |
+//!
+//! `ankusa_dedupe_key`, `ankusa_idempotency_key` and `content_type` are omitted if they contain a
+//! character that the broker rejects. On SQS, built-in attributes can also be omitted to make room
+//! for the application's own.
+//!
+//! # Deduplication id
+//!
+//! SQS FIFO queues and NATS deduplicate by the hook's `id`, followed by each suffix that applies:
+//!
+//! - `:replay:REPLAY_ID` is added to a replay.
+//! - `:retry:COUNT:DIGEST` is added to the copy that a consumer writes for a retry.
+//! - `:sink:DIGEST` is added if two sinks of the route use the same FIFO queue, or are both NATS
+//!   sinks. It is also added if the delivery comes from `replay --to`, or has moved from another
+//!   destination or from a sink that only some nodes had during a rollout.
+//!
+//! If the result exceeds 128 characters, a single `:sink:DIGEST` replaces all the suffixes.
+//!
+//! # Differences from Ankusa
+//!
+//! - The trace context is sent as attributes only in the raw format, which Ankusa's SDKs cannot
+//!   read.
+//! - If headers make a message too large, the hook is dead-lettered. The headers are not dropped.
+//! - `message_group_id` expands `{tenant_id}` and `{source_id}`, but not `{{tenant}}`. Use
+//!   `ordering_key` to group by other values.
+//!
+//! The `sink-sqs` crate documents further differences that apply to SQS.
 
 pub(crate) mod additions;
 pub(crate) mod context;

@@ -1,4 +1,8 @@
 //! The environment variables of a command.
+//!
+//! A value is omitted if it is not UTF-8, contains NUL, exceeds 128 KiB, or would take the total
+//! beyond 1 MiB. The trace context comes from the hook, or else from the attributes `traceparent`
+//! and `tracestate`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;

@@ -1,4 +1,8 @@
 //! Shuts all queues down together.
+//!
+//! The first signal lets open receives and running commands finish. A second signal ends the
+//! commands and releases their messages, which costs each message its current attempt. A message
+//! that an open receive takes at that moment also loses an attempt. A third signal exits with 130.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! `dispatcher listen`: `serve` with a generated configuration and a temporary store.
+//!
+//! The generated configuration does not retry a 500 or the common 4xx statuses. Other failures get
+//! five attempts in about 15 seconds.
 
 use std::net::{Ipv4Addr, TcpListener};
 

@@ -1,4 +1,10 @@
 //! Stores requests that failed verification, and releases those that pass it later.
+//!
+//! A full quarantine rejects new requests and evicts nothing. Each tenant of a shared source gets
+//! only a part of that source's rate and space.
+//!
+//! A token in a header or the URL is stored only as its digest, and the admin API shows neither the
+//! headers nor the URL of these requests.
 
 use std::time::Duration;
 

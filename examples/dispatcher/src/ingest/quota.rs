@@ -1,4 +1,10 @@
 //! `[rate_limits]`: each tenant's ingest rate and backlog size.
+//!
+//! Duplicates count toward `rate`, but rejected and quarantined requests do not.
+//!
+//! Each pending or dead-lettered delivery counts toward `max_backlog_bytes` with the size of its
+//! body, or 512 bytes if that is more. A burst can overshoot the limit. The deliveries of a replay,
+//! a resend or a release from quarantine do not count.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,8 @@
 //! Configures S3 from the environment, including AWS settings that `object_store` ignores.
+//!
+//! The region is `AWS_REGION` or `AWS_DEFAULT_REGION`, or else `us-east-1` with a warning. Unless
+//! an endpoint is set, it is derived from the region, `AWS_USE_FIPS_ENDPOINT` and
+//! `AWS_USE_DUALSTACK_ENDPOINT`. `AWS_EC2_METADATA_DISABLED=true` excludes the instance role.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,45 @@
 //! `dispatcher send`: delivers the hooks of a file or pipe, then exits.
+//!
+//! A run applies the service's routes, filters and pauses. It verifies nothing and ignores quotas,
+//! and it uses circuit breakers only if it has a store. An unavailable sink is retried for
+//! `dispatch.retry.max_elapsed_ms`. After Ctrl-C, requests in flight get ten seconds to finish, and
+//! a run without a store dead-letters its pending deliveries. `--json` prints the `outcome` of each
+//! delivery: `delivered`, `dead_lettered` or `filtered`.
+//!
+//! # Input
+//!
+//! An unknown member makes a hook invalid, so that a misspelled `tenant_id` cannot send it to the
+//! shared sinks. Unbalanced quotes or braces end any input other than JSON Lines. A FIFO queue
+//! receives the hooks of one source and tenant in input order, apart from retries.
+//!
+//! A hook is skipped as a duplicate in two cases: its `id` is in the run's store, or the input
+//! gives it a `dedupe_key` that this store has seen for the same tenant and source within three
+//! days. An event id that is read from the body or the headers only sets the idempotency key.
+//!
+//! # The service's store
+//!
+//! The run reads API-managed tenants, sources and pauses from `store.url`, or from `dispatcher.db`
+//! if the configuration has no `[store]`. It never migrates that store, and sends nothing if the
+//! store exists but cannot be read. These hooks become dead letters:
+//!
+//! | Code | Cause |
+//! |---|---|
+//! | `TenantPaused`, `SinkPaused` | The tenant, or one of the hook's sinks, is paused |
+//! | `BrokenDefinition` | The stored tenant or source cannot be decrypted or built |
+//! | `TenantRemoved` | The tenant had its own sinks and is no longer defined, or it was deleted after the hook's `received_at` or during the run |
+//!
+//! The run follows changes through the admin API within about a second. A swap moves its pending
+//! deliveries, and a pause holds them. It reads the configuration file only once, and warns if the
+//! service loads different routes.
+//!
+//! # Resuming
+//!
+//! The run only reads a configured store that is in use, has an older format, has anything paused
+//! or broken, or is PostgreSQL. It then warns, and behaves like a run without a store.
+//!
+//! A resumed run retries its own dead letters, but not those that the service, a replay or an
+//! operator left. Deliveries to sinks that the run lacks stay pending, and make it exit with 3. The
+//! input of a completed run is read again from the start.
 
 mod dead_letters;
 mod diagnostics;

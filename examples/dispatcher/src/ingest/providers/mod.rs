@@ -1,4 +1,13 @@
 //! The providers that are known by name. Each is a row of `providers.toml`.
+//!
+//! Every preset has synthetic requests in `ingest/tests/vectors.toml`. The integration tests check
+//! them with the official SDKs of Adyen, Discord, GitHub, HubSpot, Linear, Paddle, SendGrid,
+//! Shopify, Slack, Square, Standard Webhooks, Stripe, Svix, Twilio and Zoom. The other presets
+//! follow the providers' documentation and source code, in part as quoted by third parties. Where a
+//! provider specifies no tolerance for its timestamp, the preset uses 300 seconds.
+//!
+//! The Stripe samples in `samples.toml` belong to the API release `dahlia`. stripe-go accepts only
+//! events of its own release, which is `dahlia` in v86.
 
 mod catalog;
 
