@@ -2,7 +2,7 @@
 """Write a store fixture for the compatibility tests with a given dispatcher binary.
 
 The store is PostgreSQL if POSTGRES_URL is set, otherwise SQLite. The fixture is named
-after its schema version. See docs/compatibility.md.
+after its schema version. See examples/dispatcher/src/store/DATA-MODEL.md.
 """
 
 import argparse
