@@ -1,4 +1,167 @@
 #![doc = include_str!("../README.md")]
+//!
+//! ## Properties and credentials
+//!
+//! The option `properties` rejects the properties that the plugin sets itself, such as `acks`.
+//! Kerberos needs the cargo feature `rdkafka/gssapi`, and OIDC needs `rdkafka/curl`.
+//!
+//! An API-managed sink can pass its certificates inline, in `ssl.ca.pem`, `ssl.certificate.pem` and
+//! `ssl.key.pem`. It cannot set `sasl.kerberos.*`, `sasl.oauthbearer.metadata.*`, `ssl.engine.*` or
+//! `ssl.providers`.
+//!
+//! ## How the sink delivers
+//!
+//! A [`KafkaSink`] produces with `acks=all`. Its receipt names the topic, partition and offset,
+//! such as `hooks/3/1207`, and is empty if the brokers already had the record. A retry after an
+//! unknown outcome can store the record twice.
+//!
+//! The record's key is the ordering key, such as `acme/github`. Its timestamp is the time at which
+//! the hook was received, if that is within an hour of sending. Other records, including replays,
+//! retry copies and dead letters, have the time of sending, because Kafka's retention counts from
+//! the timestamp.
+//!
+//! A sink has up to 4,096 records and 2 MiB of bodies in flight. The time that a delivery waits for
+//! these limits does not count toward `timeout_ms`.
+//!
+//! ### Sink errors
+//!
+//! The record was not stored, unless the table says that the outcome is unknown.
+//!
+//! | Code | Class | Cause or action |
+//! |---|---|---|
+//! | `MessageTooLarge` | permanent | The record exceeds `max_message_bytes` or the topic's `max.message.bytes`. |
+//! | `InvalidRecord`, `InvalidTimestamp` | permanent | The topic rejects the record or its timestamp. |
+//! | `UnknownTopic`, `InvalidTopic` | config | Create the topic, allow the user to describe it, or correct `topic`. |
+//! | `TopicAuthorizationFailed` | config | Allow the user to describe the topic and to write to it. |
+//! | `ClusterAuthorizationFailed` | config | Allow idempotent writes. |
+//! | `AuthenticationFailed` | config | Correct `security.protocol` and `sasl.*`. |
+//! | `PolicyViolation` | config | A broker policy forbids the record. |
+//! | `UnsupportedVersion` | config | Use Kafka 0.11 or later. |
+//! | `InvalidConfiguration` | config | Correct `properties`. |
+//! | `QueueFull` | retry after | Raise `queue.buffering.max.messages` (default 4096) or `queue.buffering.max.kbytes` (default 131072). |
+//! | `Throttled` | retry after | Raise the client's quota. |
+//! | `NotEnoughReplicas` | transient | Restore the missing replicas. The outcome is unknown if the leader has the record. |
+//! | `Timeout`, `ConnectionLost`, `BrokerError` | transient | Check the brokers and the network. The outcome is unknown. |
+//! | `ProducerReplaced` | transient | The next delivery uses a new producer. The outcome is unknown if the record had been sent. |
+//! | `ConnectFailed` | transient | Check `brokers`, the network, `security.protocol` and the certificates. |
+//! | `DeadlinePassed` | transient | The deadline passed before the record was sent. |
+//! | `SinkClosed` | transient | The sink has been drained. Deliver to its replacement. |
+//!
+//! ## How the source consumes
+//!
+//! A [`KafkaSource`] publishes its retries through a sink of your choice:
+//!
+//! ```rust,no_run
+//! use std::sync::Arc;
+//! use dispatch_api::Sink;
+//! use dispatch_api::consume::{Consumer, ConsumerSettings, Received, Settlement, SourceExt as _, Stop};
+//! use dispatch_api::plugin::HostServices;
+//! use sink_kafka::{KafkaSource, SourceOptions};
+//!
+//! async fn consume(retries: Arc<dyn Sink>) -> Result<(), Box<dyn std::error::Error>> {
+//!     let options = SourceOptions::new(["127.0.0.1:9092"], "hooks", "workers");
+//!     let source = KafkaSource::new(&options, &HostServices::new())?;
+//!     let subscription = source.out_retry(retries).max_attempts(5).dead_letter("hooks-dead").open().await?;
+//!     let handler = |received: Received| async move {
+//!         match received.message() {
+//!             Ok(message) => {
+//!                 println!("{} from {}", received.id(), message.source_id);
+//!                 Settlement::Ack
+//!             }
+//!             // An invalid message is dead-lettered after five attempts.
+//!             Err(_) => {
+//!                 received.exempt_from_breaker();
+//!                 Settlement::Retry
+//!             }
+//!         }
+//!     };
+//!     let settings = ConsumerSettings::default().with_breaker();
+//!     let report = Consumer::new(settings).run(subscription, handler, Stop::new()).await;
+//!     assert!(report.is_complete());
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Records with the same key are handled one at a time, in order. An ack commits the record's
+//! offset once all earlier records of the partition are settled. After a crash or a rebalance, the
+//! records beyond the committed offset are redelivered.
+//!
+//! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
+//! any Tokio runtime.
+//!
+//! A worker whose circuit breaker is open stays in the group, so healthy members do not take over
+//! its partitions. It also holds about 100 failed records, which keep the offsets of their
+//! partitions from advancing. If the fault affects only one machine, stop that worker.
+//!
+//! If a topic is deleted and created again, the source consumes it from the beginning. The source
+//! detects this by storing the topic's id in the metadata of each commit, which needs Kafka 2.8.
+//! For the same reason, it ignores offsets that were copied from another cluster together with
+//! their metadata.
+//!
+//! ### Retries and dead letters
+//!
+//! A retry publishes a copy of the record, and then acknowledges the original. A failure between
+//! these steps leaves both records. The copy is a new record with its own `Received::id`. If the
+//! copy cannot be published, or if a record is left unsettled, the record is redelivered after a
+//! second.
+//!
+//! The `out_retry` sink must write to the consumed topic, or to a topic that another source
+//! consumes. A `KafkaSource` in another group skips the copies, but other Kafka clients see them as
+//! duplicates. The worker uses no such sink: it copies the record exactly, so it can retry any
+//! payload. Set the property `compression.type` to compress its copies and dead letters.
+//!
+//! A delayed copy keeps its partition's offset from advancing. Once 1,000 records are waiting, the
+//! member receives no more, so use a separate topic for long delays.
+//!
+//! After `max_attempts` deliveries, the source copies the record to the topic `dead_letter` and
+//! acknowledges it. A redelivery after a crash does not count as an attempt. Dropping a record
+//! before its last attempt discards it without a copy; `Received::is_last_attempt` identifies that
+//! attempt.
+//!
+//! ### Source errors
+//!
+//! | Code | Class | Cause or action |
+//! |---|---|---|
+//! | `UnknownTopic`, `TopicAuthorizationFailed`, `GroupAuthorizationFailed` | config | Create the topic, and allow the user to read it with this group. |
+//! | `IncompleteRedrive`, `MaxAttemptsOutOfRange`, `InvalidDeadLetter`, `DeadLetterMissing`, `DeadLetterIsSource` | config | Correct `max_attempts` and `dead_letter`. |
+//! | `NoRetrySink` | config | Set `out_retry`, which is required for retries and for `max_attempts` above 1. |
+//! | `ClaimCheckMissing` | config | Configure the claim check. |
+//! | `NotRepeatable` | permanent | The record is not a webhook message, so a sink cannot copy it. Acknowledge it or drop it. |
+//! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
+//! | `ClaimRefused` | permanent | The claim check will not return the body. |
+//! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
+//! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
+//! | `PollExceeded` | transient | The consumer stalled, and is rejoining the group. |
+//! | `ConsumerFenced`, `SubscriptionClosed` | permanent | Open another subscription, as `Consumer::run_source` and the worker do. |
+//!
+//! ## Metrics
+//!
+//! Every metric has the label `messaging_destination_name`, which is the topic, or `other` beyond a
+//! host's first 64 destinations. All metrics except the last have `error_type`, which is an error
+//! code or empty. The source's metrics also have `messaging_consumer_group_name`, and the first
+//! three metrics have `messaging_system` and `messaging_operation_name`.
+//!
+//! | Metric | Meaning |
+//! |---|---|
+//! | `messaging_client_operation_duration_seconds` | The duration of a send, including the topic lookup and the acknowledgement. |
+//! | `messaging_client_sent_messages_total` | Completed sends. |
+//! | `messaging_client_consumed_messages_total` | Received messages. `error_type` can be `MaxAttemptsExceeded`. |
+//! | `ankusa_kafka_receive_errors_total` | Failed receives. |
+//! | `ankusa_kafka_settlements_total` | Settlements, by the label `settlement`. |
+//! | `ankusa_kafka_dead_letters_total` | Records copied to `dead_letter`. |
+//! | `ankusa_kafka_revoked_partitions_total` | Partitions lost to other members. |
+//!
+//! ## Limits
+//!
+//! - A record can still be sent shortly after its delivery has timed out.
+//! - If a batch exceeds the topic's `max.message.bytes`, the sink logs a warning and resends the
+//!   records one by one, which can reorder them. To prevent this, lower the property `batch.size`
+//!   (default 250000). A batch with an invalid record or timestamp is resent in the same way.
+//! - Brokers older than 0.11 may create a missing topic.
+//! - An unresponsive connection is closed after `socket.timeout.ms` (60 seconds). Until then, a
+//!   source receives nothing through it.
+//! - Each sink has its own producer, connections and threads. If the options contain `{tenant_id}`,
+//!   so does each active tenant.
 
 mod client;
 mod client_config;

@@ -1,6 +1,6 @@
 //! The conformance suites against a third-party SQS emulator or an AWS account. "Real brokers" in
-//! the README of sink-testkit lists the variables that select one. Without them no case runs, and
-//! `REQUIRE_LIVE=1` makes that a failure.
+//! `sink-testkit/docs/development.md` lists the variables that select one. Without them no case
+//! runs, and `REQUIRE_LIVE=1` makes that a failure.
 //!
 //! `divergences.rs` lists where an emulator differs from AWS.
 

@@ -70,7 +70,7 @@ async fn a_delivery_that_is_no_longer_polled_keeps_its_position_and_blocks_no_ot
     assert_stored_in_order(&cluster, &hooks);
 }
 
-/// With `--nocapture`, prints the rates that the README quotes.
+/// With `--nocapture`, prints the measured rates.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_is_stored_in_order_at_20_ms_of_latency() {
     // The mock cluster retains 5 MiB per partition.

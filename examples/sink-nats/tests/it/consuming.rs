@@ -320,11 +320,13 @@ async fn a_delivery_of_a_deleted_stream_does_not_acknowledge_a_message_of_its_su
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn the_permissions_in_the_readme_suffice_with_and_without_a_filter() {
-    let (_, section) = include_str!("../../README.md")
+async fn the_documented_permissions_suffice_with_and_without_a_filter() {
+    let (_, section) = include_str!("../../src/lib.rs")
         .split_once("### Permissions")
         .unwrap();
-    let rows = section.lines().take_while(|line| !line.starts_with("## "));
+    let rows = section
+        .lines()
+        .take_while(|line| !line.starts_with("//! ## "));
     let subjects = rows.flat_map(|row| row.split('`').filter(|part| part.starts_with("$JS.")));
     let subjects: Vec<_> = subjects.collect();
     let allowed = format!("{subjects:?}")

@@ -107,7 +107,7 @@ async fn a_delivery_that_is_no_longer_polled_keeps_its_position_and_blocks_no_ot
     assert_published_in_order(&server, &hooks);
 }
 
-/// With `--nocapture`, prints the rates that the README quotes.
+/// With `--nocapture`, prints the measured rates.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs nats-server"]
 async fn a_backlog_is_stored_in_order_at_20_ms_of_latency() {

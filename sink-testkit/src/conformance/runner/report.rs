@@ -215,7 +215,7 @@ impl fmt::Display for Report {
         if let Some(advice) = self.advice(&not_shown) {
             writeln!(
                 f,
-                "Next: {advice}. See \"Increasing coverage\" in the sink-testkit README."
+                "Next: {advice}. See \"Increasing coverage\" in sink_testkit::conformance."
             )?;
         }
         Ok(())
