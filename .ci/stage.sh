@@ -72,8 +72,8 @@ stage_lint() {
 
     step "names of tests in documents"
     # shellcheck disable=SC2016 # The backticks are Markdown.
-    grep -oE '`[a-z0-9]+(_[a-z0-9]+)+`' sink-sqs/FAULTS.md | tr -d '`' | while read -r name; do
-        git grep -qw "fn $name" || fail "sink-sqs/FAULTS.md: no test $name"
+    grep -oE '`[a-z0-9]+(_[a-z0-9]+)+`' sink-sqs/tests/FAULTS.md | tr -d '`' | while read -r name; do
+        git grep -qw "fn $name" || fail "sink-sqs/tests/FAULTS.md: no test $name"
     done
 }
 

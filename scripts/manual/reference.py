@@ -81,7 +81,7 @@ def metrics() -> str:
         table += f"| `{name}` | {metric['type']} | {metric.get('labels', '')} | {metric['help']} |\n"
     return page(
         "Metrics",
-        "Plugins add [metrics of their own](../../sink-sqs/README.md#telemetry).",
+        "Plugins add [metrics of their own](../../sink-sqs/src/metrics.md).",
         [table],
     )
 

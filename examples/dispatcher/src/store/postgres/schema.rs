@@ -41,7 +41,7 @@ pub(super) const MIGRATIONS: [&[&str]; 14] = [
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 
-/// The schema version of the previous release, whose nodes are the oldest that can run. A migration
+/// The schema version of release 0.1.1, whose nodes are the oldest that can run. A migration
 /// stores it in the table `features`, which keeps older nodes from registering.
 pub(super) const PREVIOUS_RELEASE: i64 = 11;
 
@@ -69,7 +69,7 @@ enum InstallError {
     Locked,
     #[error(
         "nodes that are too old for schema version {VERSION} are running: {}. Stop them, or upgrade them \
-         to release ce319c1 (schema version {PREVIOUS_RELEASE}) first, and run this command again. \
+         to release 0.1.1 (schema version {PREVIOUS_RELEASE}) first, and run this command again. \
          A killed node counts as running for up to {} seconds",
         .0.join(", "),
         LEASE_MS / 1_000
