@@ -137,7 +137,12 @@ impl<D: Recording> Activity for D {
     }
 
     fn record_rejection(&self, rejection: Rejection, sample: Option<RejectionSample>) {
-        self.recorder().rejection(rejection, sample, self.now());
+        let now = self.now();
+        if rejection.reason == "store_unavailable" {
+            let at = self.is_writable().then_some(now);
+            self.own_notes().rejected_while_writable_at = at;
+        }
+        self.recorder().rejection(rejection, sample, now);
     }
 
     fn record_maintenance_failure(&self, step: &'static str, error: &dyn fmt::Display) {

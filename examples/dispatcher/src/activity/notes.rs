@@ -21,6 +21,9 @@ pub(crate) struct Notes {
     pub(crate) failing_sinks: BTreeMap<String, LastError>,
     /// Some of the tenants with a stored definition that the node cannot load.
     pub(crate) broken_tenants: BTreeSet<String>,
+    /// When the store last rejected a hook, unless an outage was the cause. A store that is short of
+    /// space, for example, rejects only the large hooks.
+    pub(crate) rejected_while_writable_at: Option<i64>,
     /// The sources whose hooks were all filtered, with their number. Set only for publication.
     pub(crate) filtered_sources: BTreeMap<String, u64>,
     /// The node has `dispatch.paused`. Set only for publication.

@@ -69,7 +69,9 @@ impl Live {
             Ok(()) => {
                 let sections = self.definitions().sections_needing_restart(&self.0.initial);
                 // The file may have repaired the sinks of `[notify]`, so their failures end too.
+                let rejected_while_writable_at = store.own_notes().rejected_while_writable_at;
                 *store.own_notes() = Notes {
+                    rejected_while_writable_at,
                     pending_sections: sections.into_iter().map(str::to_owned).collect(),
                     ..Notes::default()
                 };

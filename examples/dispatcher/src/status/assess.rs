@@ -40,7 +40,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
     if let Some(records) = &snapshot.records {
         found.extend(of_records(records, status.at));
         let retention = problems::retention(&records.evictions, snapshot.is_disk_low, status.at);
-        let rejected = rejections::by_store(&records.rejected, snapshot.outage_at, status.at);
+        let rejected = rejections::by_store(&records.rejected, notes, status.at);
         found.extend(
             retention
                 .into_iter()
@@ -211,7 +211,6 @@ mod tests {
             },
             ready: "ready".to_owned(),
             fault: None,
-            outage_at: None,
             is_disk_low: false,
             counts: Counts::default(),
             has_uncounted_hooks: false,

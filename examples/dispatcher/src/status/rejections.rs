@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::REJECTION_WINDOW_MS;
 use super::advice::{Advice, advise, explain};
 use super::problem::{Level, Problem, ProblemKind, set_of};
-use super::snapshot::{NotFound, Quarantine};
+use super::snapshot::{NotFound, NotesByNode, Quarantine};
 use super::text::{counted, duration, is_or_are, names};
 use crate::ingest::Sources;
 use crate::model::{RejectionSample, Rejections};
@@ -76,7 +76,7 @@ fn is_by_store(rejected: &Rejections) -> bool {
 }
 
 /// One problem for the hooks that the store could not take, whatever their sources and tenants.
-pub(super) fn by_store(all: &[Rejections], outage_at: Option<i64>, now: i64) -> Option<Problem> {
+pub(super) fn by_store(all: &[Rejections], notes: &NotesByNode, now: i64) -> Option<Problem> {
     let group = Vec::from_iter(all.iter().filter(|it| is_by_store(it)));
     let (age, count) = (
         now - group.iter().map(|it| it.last_at).max()?,
@@ -84,15 +84,10 @@ pub(super) fn by_store(all: &[Rejections], outage_at: Option<i64>, now: i64) -> 
     );
     let (requests, ago) = (counted(count, "request"), duration(age));
     let summary = format!("The store could not take {requests}, most recently {ago} ago.");
-    // A working store can also reject hooks, for example only the large ones.
-    let is_from_outage = outage_at.is_some_and(|at| now - at < age + QUIET_MS);
-    let level = Level::warning_if(
-        age < if is_from_outage {
-            OUTAGE_QUIET_MS
-        } else {
-            QUIET_MS
-        },
-    );
+    let mut partial = notes
+        .values()
+        .filter_map(|it| it.rejected_while_writable_at);
+    let level = Level::warning_if(age < OUTAGE_QUIET_MS || partial.any(|at| now - at < QUIET_MS));
     Some(Problem {
         command: Some(COMMAND.to_owned()),
         count,
@@ -472,16 +467,17 @@ mod tests {
 
     #[test]
     fn a_store_that_rejects_hooks_is_a_warning_only_while_it_does() {
-        for (age, outage_age, expected) in [
-            (0, Some(0), Level::Warning),
-            (1, Some(2), Level::Info),
-            (1, Some(60), Level::Warning),
-            (1, None, Level::Warning),
-            (6, None, Level::Info),
+        for (age, was_writable, expected) in [
+            (0, false, Level::Warning),
+            (1, false, Level::Info),
+            (1, true, Level::Warning),
+            (6, true, Level::Info),
         ] {
-            let outage_at = outage_age.map(|minutes: i64| NOW - minutes * 60_000);
             let all = [rejected("store_unavailable", 503, 9, age, None)];
-            assert_eq!(by_store(&all, outage_at, NOW).unwrap().level, expected);
+            let mut notes = NotesByNode::new();
+            notes.entry(None).or_default().rejected_while_writable_at =
+                was_writable.then_some(all[0].last_at);
+            assert_eq!(by_store(&all, &notes, NOW).unwrap().level, expected);
             assert!(!is_unresolved(&all[0], NOW));
         }
     }

@@ -23,8 +23,6 @@ pub(super) struct Snapshot {
     pub(super) ready: String,
     /// Why the store rejects hooks.
     pub(super) fault: Option<String>,
-    /// When this node last saw such a fault in a status.
-    pub(super) outage_at: Option<i64>,
     pub(super) is_disk_low: bool,
     pub(super) counts: Counts,
     pub(super) has_uncounted_hooks: bool,

@@ -35,7 +35,7 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
     const BYTES: usize = 128 << 20;
     const RESERVE: u64 = BYTES as u64 / 20;
     let workplace = Workplace::new(
-        "http = { ip = '127.0.0.1', port = 0 }
+        "http = { ip = '127.0.0.1', port = 0, max_body_bytes = 30_000_000 }
          admin.port = 0
          store.url = 'sqlite:disk/hooks.db'
          sources.github.sinks = ['main']
@@ -78,6 +78,14 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
     expect(json!([["warning", "retention"]])).await;
     assert!(get("/v1/hooks").await["entries"][0].is_object());
 
+    // The store works, but rejects a hook that does not fit. That warning outlasts an outage's.
+    let large = client
+        .post(&service.url)
+        .body(incompressible(3 * RESERVE as usize));
+    assert_eq!(large.send().await.unwrap().status(), 503);
+    sleep(Duration::from_secs(12)).await;
+    expect(json!([["warning", "rejections"], ["warning", "retention"]])).await;
+
     leave(RESERVE / 2);
     expect(json!([["critical", "store_unavailable"]])).await;
     for tenant in ["acme", "globex"].repeat(5) {
@@ -87,7 +95,7 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
 
     filler.set_len(0).unwrap();
     expect(json!([["info", "rejections"], ["info", "retention"]])).await;
-    assert_eq!(get("/v1/status").await["problems"][0]["count"], 10);
+    assert_eq!(get("/v1/status").await["problems"][0]["count"], 11);
 }
 
 #[tokio::test]

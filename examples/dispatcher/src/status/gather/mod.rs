@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join3;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::counted::CountedCache;
@@ -41,7 +40,6 @@ pub(super) struct Caches {
     unresolved: UnresolvedRejections,
     unrouted: CountedCache<Vec<Unrouted>>,
     dead_letters: CountedCache<DeadLetters>,
-    outage_at: Mutex<Option<i64>>,
 }
 
 impl Inspector {
@@ -75,15 +73,10 @@ impl Inspector {
         all_filtered.tenants.retain(|name, _| is_listed(name));
         all_filtered.sources.retain(|_, _| tenant.is_none());
         let (_, ready) = self.health.ready();
-        let (fault, mut outage_at) = (store.fault(), self.caches.outage_at.lock().await);
-        if fault.is_some() {
-            *outage_at = Some(now);
-        }
         Ok(Snapshot {
             sinks,
             ready: ready["status"].as_str().unwrap_or_default().to_owned(),
-            fault: fault.map(str::to_owned),
-            outage_at: *outage_at,
+            fault: store.fault().map(str::to_owned),
             is_disk_low: store.is_disk_low() && tenant.is_none(),
             counts,
             has_uncounted_hooks: store.has_uncounted_hooks(),
