@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
+use super::destinations::ORDERED_HEADER;
 use super::operation::{Entry, File, Filter, Options, Target};
 
 /// Holds the address of the destinations.
@@ -69,10 +70,17 @@ impl Definitions {
     }
 
     fn sink(self, options: Options) -> Value {
+        // A header rebuilds the sink. Without it, `U1` tests a change of order on a running sink.
+        let is_marked = options.is_ordered && options.url.0 != 1;
+        let headers = match is_marked {
+            true => json!({ ORDERED_HEADER: "true" }),
+            false => json!({}),
+        };
         json!({
             "kind": "http",
             "url": format!("http://{}/{}", self.0, options.url.0),
             "allow_private": true,
+            "headers": headers,
             "ordered": options.is_ordered,
         })
     }

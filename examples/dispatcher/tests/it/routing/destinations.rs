@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::Router;
 use axum::extract::{Json, Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -14,6 +14,9 @@ use tokio::task::JoinHandle;
 
 use super::model::HookId;
 use super::operation::{Behaviour, URLS, Url};
+
+/// Marks the requests that may get the 410 of [`Behaviour::Gone`].
+pub(crate) const ORDERED_HEADER: &str = "x-ordered";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
@@ -97,6 +100,7 @@ impl Drop for Destinations {
 async fn receive(
     State(shared): State<Arc<Mutex<Shared>>>,
     Path(url): Path<usize>,
+    headers: HeaderMap,
     Json(Body { hook, event }): Json<Body>,
 ) -> StatusCode {
     let mut shared = shared.lock().unwrap();
@@ -105,7 +109,10 @@ async fn receive(
             *count -= 1;
             503
         }
-        _ => shared.behaviours[url].status(&event),
+        _ => match shared.behaviours[url].status(&event) {
+            410 if !headers.contains_key(ORDERED_HEADER) => 503,
+            status => status,
+        },
     };
     shared.requests.push(Request {
         hook,

@@ -511,8 +511,8 @@ impl Generator {
 
     fn failure(&mut self) -> Behaviour {
         match self.rng.u32(..100) {
-            0..55 => Behaviour::Unavailable,
-            55..78 => Behaviour::Gone,
+            0..35 => Behaviour::Unavailable,
+            35..70 => Behaviour::Gone,
             _ => Behaviour::Rejects,
         }
     }

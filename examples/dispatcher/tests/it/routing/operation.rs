@@ -29,7 +29,8 @@ pub(crate) enum Behaviour {
     Rejects,
     /// 503, which keeps it pending.
     Unavailable,
-    /// 410, a configuration error. A delivery stays pending only if its sink keeps order.
+    /// 410, a configuration error. It keeps the delivery of an ordered sink pending. Other sinks get
+    /// 503, because they would dead-letter hooks until their breaker opens, which depends on timing.
     Gone,
     /// Works for other events. Only fixed sequences use it, because the rules do not say whether a
     /// failing hook blocks a requeued one.

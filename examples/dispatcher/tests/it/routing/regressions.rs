@@ -171,13 +171,12 @@ fn pairs() -> Vec<Case> {
             ],
         ),
         (
-            "a configuration error dead-letters only the hooks of a sink without order",
+            "a configuration error keeps the hooks of an ordered sink pending",
             vec![
-                Respond(U1, Gone),
                 Respond(U2, Gone),
-                put([ordered("a", U1), own("b", U2)]),
+                put([ordered("out", U2)]),
                 post(&["invoice"; 3]),
-                Respond(U1, Works),
+                Respond(U2, Works),
             ],
         ),
         (

@@ -436,14 +436,12 @@ impl Model {
     }
 
     fn attempt_at(&mut self, url: Url, id: HookId, index: usize) {
-        let is_ordered = self.is_ordered(&self.hooks[&id].deliveries[index].place.name);
         let hook = self.hooks.get_mut(&id).unwrap();
         let delivery = &mut hook.deliveries[index];
         hook.attempted.insert(url);
         match self.behaviours[url.0].status(hook.event) {
-            503 => {}
-            410 if is_ordered => {}
-            400 | 410 => delivery.state = State::Dead(None),
+            410 | 503 => {}
+            400 => delivery.state = State::Dead(None),
             _ => {
                 delivery.state = State::Delivered;
                 self.arrivals.push(Arrival {

@@ -291,10 +291,11 @@ impl Model {
             return false;
         }
         let Some(queued) = &response.queued_before_cancel else {
-            let is_failing = |sink: &Sink| match self.behaviours.get(sink.url.0) {
-                Some(Behaviour::Works | Behaviour::Rejects) => false,
-                Some(Behaviour::Gone) => sink.is_ordered,
-                _ => true,
+            let is_failing = |sink: &Sink| {
+                !matches!(
+                    self.behaviours.get(sink.url.0),
+                    Some(Behaviour::Works | Behaviour::Rejects)
+                )
             };
             let is_failing = sinks.iter().any(is_failing);
             self.must_cancel_replays |= is_failing;
