@@ -5,6 +5,18 @@ the messages that failed.
 
 Environment: CLAIMS_URL (the dispatcher's claim_check.url, s3://BUCKET/PREFIX).
 Tables: handled_hooks and customers, each with the string partition key `id`.
+
+The function's role needs a consumer's permissions (see docs/aws.md), dynamodb:PutItem
+on handled_hooks, and dynamodb:UpdateItem on customers. Set the queue's visibility
+timeout to at least six times the function's timeout.
+
+Lambda deletes the messages that a filter of the mapping excludes. This pattern keeps
+paid invoices and messages that have no event type:
+
+    {"body":{"event_type":["invoice.paid",{"exists":false}]}}
+
+On a FIFO queue, one failure also fails the batch's later messages of the same group,
+which can then be dead-lettered with it. Add `--batch-size 1` to prevent this.
 """
 
 import base64

@@ -32,6 +32,7 @@ Resources:
   DeadLetterQueue:
     Type: AWS::SQS::Queue
     # Deleting the stack revokes the sender's access, and keeps unread messages.
+    # Both queues remain, so a new stack needs another name.
     DeletionPolicy: RetainExceptOnCreate
     UpdateReplacePolicy: Retain
     Properties:

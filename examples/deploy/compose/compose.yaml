@@ -1,4 +1,17 @@
 # The dispatcher with PostgreSQL, behind nginx with TLS. See docs/deployment.md.
+#
+# A node does not start with an invalid configuration, so check each edit before you apply it:
+#   docker compose run --rm --no-deps dispatcher check --config=/etc/dispatcher.toml
+#
+# To apply a change to     Run
+#   reloadable settings    docker compose exec dispatcher bash -c 'kill -HUP 1'
+#   other settings         docker compose restart dispatcher
+#   .env or this file      docker compose up --detach
+#   the certificate        docker compose exec proxy nginx -s reload
+#
+# A restart briefly interrupts the service. If your editor saves dispatcher.toml by replacing it,
+# the container sees the old content until you restart it. PostgreSQL takes its passwords from .env
+# only at its first start.
 name: dispatcher
 
 services:

@@ -16,12 +16,15 @@ data:
 
     [store]
     # The password is in PGPASSWORD.
+    # If the server uses a private CA, mount the CA's certificate, and add sslrootcert to this URL
+    # and to the one in schema.yaml.
     url = "postgres://dispatcher@db.example.com/hooks?sslmode=verify-full"
 
     [claim_check]
     url = "s3://example-hooks/claims"
     ip = "0.0.0.0"
     # For your own consumers: this token reads the bodies of every tenant.
+    # They fetch bodies from http://dispatcher:4001, or from your public host name.
     auth.tokens = [{ id = "consumers", token = "${CLAIMS_TOKEN}" }]
     # With store.keep, 18 days: 4 in a queue and 14 in its dead-letter queue.
     redeem_grace_ms = "15d"
@@ -171,6 +174,9 @@ spec:
       targetPort: claims
 ---
 # For the AWS Load Balancer Controller, which finds the host's certificate in ACM.
+# The namespace label pod-readiness-gate-inject makes each rollout wait for the load balancer.
+# For another controller, replace the class and the annotations, add `tls`, and raise the
+# controller's body limit to http.max_body_bytes.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
