@@ -41,7 +41,7 @@
 //! | Make one attempt at each sink of a route | [`deliver_batched`](routes::TenantRoutes::deliver_batched), or [`deliver`](routes::TenantRoutes::deliver) to bypass batching |
 //! | Call a tenant's sinks yourself | [`select`](routes::TenantRoutes::select) |
 //! | Choose how each message is settled | [`Consumer::run_source`](consume::Consumer::run_source) |
-//! | Write your own receive loop | [`Subscription::receive`](consume::Subscription::receive) |
+//! | Write your own receive loop | [`consume::Subscription::receive`] |
 //!
 //! ## Plugins
 //!
@@ -59,7 +59,7 @@
 //! | Plugin author | Add a destination | [`Publish`](plugin::Publish), [`SinkError`], [`message`] |
 //! | | Send in batches | [`SinkCore`](plugin::SinkCore), [`batch`] |
 //! | | Add a queue to consume | [`Source`](consume::Source) |
-//! | Host author | Build sinks by name | [`Registry`](plugin::Registry), [`HostServices`](plugin::HostServices) |
+//! | Host author | Build sinks by name | [`plugin::Registry`], [`plugin::HostServices`] |
 //! | | Wrap a sink | [`InterceptedSink`](plugin::InterceptedSink) |
 //! | | Route, filter and swap | [`routes`], [`filter`], [`field`] |
 //! | | Store large bodies elsewhere | [`claim`] |

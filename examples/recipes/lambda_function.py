@@ -5,6 +5,7 @@ the messages that failed.
 
 Environment: CLAIMS_URL (the dispatcher's claim_check.url, s3://BUCKET/PREFIX).
 Tables: handled_hooks and customers, each with the string partition key `id`.
+Create both tables, and deploy this file as the function `hooks`.
 
 The function's role needs a consumer's permissions (see docs/aws.md), dynamodb:PutItem
 on handled_hooks, and dynamodb:UpdateItem on customers. Set the queue's visibility

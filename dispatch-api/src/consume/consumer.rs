@@ -92,7 +92,10 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - After [`breaker_limit`](ConsumerSettings::breaker_limit), they are settled too, and the
 ///   breaker is bypassed until the next `Ack`, so that bad messages reach the dead-letter queue.
 ///
-/// [`Observer::health_changed`] reports an open breaker.
+/// [`Observer::health_changed`] reports an open breaker. Each consumer has its own breaker, and
+/// each probe costs its message an attempt, so more consumers dead-letter more messages during an
+/// outage. When the breaker closes, the retries of bad messages compete with good messages for the
+/// handlers.
 ///
 /// # Shutdown
 ///

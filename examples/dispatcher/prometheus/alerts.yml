@@ -1,3 +1,4 @@
+# Prometheus renames the dispatcher's own label `instance` to `exported_instance`.
 groups:
   - name: dispatcher
     rules:

@@ -262,7 +262,8 @@ pub(crate) struct AbandonOptions {
 #[derive(Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DryRun {
-    /// Validates the request and reports what it would do, but changes nothing.
+    /// Validates the request and reports what it would do, but changes nothing. It does not detect
+    /// the `store_conflict` that occurs while nodes have different values of `store.secrets_key`.
     #[serde(default, deserialize_with = "scalars::flag")]
     // Older releases reject the parameter on some routes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -41,7 +41,8 @@ pub(in crate::ingest) struct RawVerify {
     /// The encoding of a signature. Default: `hex`.
     pub(super) encoding: Option<Encoding>,
     /// The signed content: text with `{body}`, `{ts}`, `{url}`, `{method}`, `{form}`,
-    /// `{header:NAME}`, `{query:NAME}` and `{json:PATH}`. Default: `{body}`.
+    /// `{header:NAME}`, `{query:NAME}` and `{json:PATH}`. `{form}` stands for the decoded form fields
+    /// in sorted order, with each name followed directly by its value. Default: `{body}`.
     pub(super) signed: Option<String>,
     /// Whether a gzip body was signed before it was compressed. Default: false.
     pub(super) inflate: Option<bool>,
