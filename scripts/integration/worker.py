@@ -36,6 +36,17 @@ def run(folder: Path, command: list[str], config: Config, text: str = "") -> Non
     )
 
 
+def check_invalid_plan(folder: Path, source: Config) -> None:
+    """`--check` rejects a dead-letter destination that the broker could never have."""
+    invalid = source | {"max_attempts": 3, "dead_letter": "two words"}
+    (folder / "worker.toml").write_text(tomli_w.dumps({"sources": {"a": invalid}}))
+    result = subprocess.run(
+        ["worker", "--check"], cwd=folder, capture_output=True, text=True, check=False
+    )
+    is_rejected = result.returncode == 1 and "sources.a: dead_letter " in result.stderr
+    require(is_rejected, f"the check did not reject dead_letter: {result}")
+
+
 async def main() -> None:
     async with testbed(Path("dispatcher")) as bed:
         kafka, nats = await kafka_sink(bed, Address()), await nats_sink(bed, Address())
@@ -69,6 +80,7 @@ async def main() -> None:
                 "kind": "command",
                 "command": ["sh", "-c", FAIL_ONCE, name],
             }
+            check_invalid_plan(bed.directory, source)
         run(bed.directory, ["worker", "--until-empty"], {"sources": sources})
 
         for name in sources:

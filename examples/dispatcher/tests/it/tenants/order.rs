@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::fixture::Host;
 use crate::support::service::{Service, until};
-use crate::support::stores::{Store, on_both_stores, on_postgres};
+use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{has, stored_bodies};
 
 /// Starts a service whose sink is strictly ordered, and sends to this queue.
@@ -57,27 +57,23 @@ async fn a_missing_queue_delays_an_ordered_sink_and_reorders_nothing() {
     expect_in_order(&host, "later", 0..10).await;
 }
 
-#[tokio::test]
 async fn an_ordered_sink_with_one_key_is_down_after_a_minute() {
-    let case = async {
-        let host = start("later").await;
-        send(&host, 0..10).await;
-        let down = problem(&host, |it| it["level"] == "critical").await;
-        assert_eq!(down["kind"], "sink_down", "{down}");
-        let is_listed = |outages: Value| outages.to_string().contains("QueueDoesNotExist");
-        let listed = async {
-            while !is_listed(host.get("/v1/outages").await) {
-                sleep(Duration::from_millis(200)).await;
-            }
-        };
-        let listed = timeout(Duration::from_secs(60), listed).await;
-        listed.expect("the outage is listed");
-
-        host.sqs.create_queue("later", []).await.unwrap();
-        expect_in_order(&host, "later", 0..10).await;
-        host.wait_for("/v1/status", "problems", json!([])).await;
+    let host = start("later").await;
+    send(&host, 0..10).await;
+    let down = problem(&host, |it| it["level"] == "critical").await;
+    assert_eq!(down["kind"], "sink_down", "{down}");
+    let is_listed = |outages: Value| outages.to_string().contains("QueueDoesNotExist");
+    let listed = async {
+        while !is_listed(host.get("/v1/outages").await) {
+            sleep(Duration::from_millis(200)).await;
+        }
     };
-    Store::Sqlite.run(Box::pin(case)).await;
+    let listed = timeout(Duration::from_secs(60), listed).await;
+    listed.expect("the outage is listed");
+
+    host.sqs.create_queue("later", []).await.unwrap();
+    expect_in_order(&host, "later", 0..10).await;
+    host.wait_for("/v1/status", "problems", json!([])).await;
 }
 
 async fn a_rollout_changes_the_queue_of_an_ordered_sink_once() {
@@ -101,5 +97,8 @@ async fn a_rollout_changes_the_queue_of_an_ordered_sink_once() {
     expect_in_order(&host, "old", 0..20).await;
 }
 
-on_both_stores!(a_missing_queue_delays_an_ordered_sink_and_reorders_nothing);
+on_both_stores!(
+    a_missing_queue_delays_an_ordered_sink_and_reorders_nothing,
+    an_ordered_sink_with_one_key_is_down_after_a_minute
+);
 on_postgres!(a_rollout_changes_the_queue_of_an_ordered_sink_once);
