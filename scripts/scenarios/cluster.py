@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from .harness.checks import require, wait_until
+from .harness.checks import poll, require, wait_until
 from .harness.destination import (
     Behavior,
     Destination,
@@ -79,7 +79,11 @@ class Cluster:
         # Nodes get their IDs in the order in which they start.
         ids = await self.query("SELECT id FROM nodes ORDER BY id")
         running = [node for node in self.nodes if node.exit_status is None]
-        [owner] = await self.query("SELECT abs(node) FROM owners")
+        # The lane has no owner for a moment after its node has left.
+        async for _ in poll("a node to take the lane"):
+            if owners := await self.query("SELECT abs(node) FROM owners"):
+                break
+        [owner] = owners
         return dict(zip(ids, running, strict=True))[owner]
 
 
