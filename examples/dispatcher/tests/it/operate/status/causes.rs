@@ -178,6 +178,10 @@ async fn the_error_of_a_former_destination_ends_with_the_first_success() {
     for _ in 0..40 {
         assert_eq!(send(&api(&service), "github", "503").await, 201);
     }
+    // On PostgreSQL the count lags, and a lower one would look like a delivery.
+    api(&service)
+        .until("/v1/sinks", "/waiting", json!(40))
+        .await;
     api(&service)
         .until("/v1/sinks/main", "/state", json!("down"))
         .await;
