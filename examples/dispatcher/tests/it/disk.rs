@@ -128,6 +128,9 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
     );
     workplace.write("dispatcher.toml", &config);
     let service = start_on_disk(&workplace, DISK_BYTES).await;
+    // Incremental vacuum must be on before hooks can fill the disk. This is its flag in the header.
+    let database = format!("/proc/{}/cwd/disk/hooks.db", service.child.id().unwrap());
+    assert_eq!(std::fs::read(database).unwrap()[64..68], [0, 0, 0, 1]);
     let client = client();
     let post = async |url: &str, body: String| {
         let response = client.post(url).body(body).send().await.unwrap();

@@ -85,6 +85,11 @@ impl Sqlite {
         if inline_max == 0 {
             return Ok(());
         }
+        if !is_counted {
+            // Once hooks have filled the disk, it has no room to convert the store to incremental
+            // vacuum. The periodic job repeats this step, and reports a failure.
+            self.call(|writer| Ok(release_pages(writer).ok())).await?;
+        }
         let mut scanned = space.scanned.lock().await;
         let mut state = State {
             inline_max,
