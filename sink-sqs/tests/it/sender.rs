@@ -57,8 +57,11 @@ async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
             let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
             // Starts in order, and continues on any thread.
             let mut send = Box::pin(sender.send(message));
-            assert!((&mut send).now_or_never().is_none());
-            tokio::spawn(send).map(Result::unwrap)
+            match (&mut send).now_or_never() {
+                // Other threads can finish the send while this one is preempted.
+                Some(result) => std::future::ready(result).left_future(),
+                None => tokio::spawn(send).map(Result::unwrap).right_future(),
+            }
         });
         try_join_all(sends).await.unwrap();
 
