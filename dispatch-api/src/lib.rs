@@ -116,6 +116,7 @@ pub mod __private {
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
     pub use crate::plugin::registry::LINKED_SINKS;
+    pub use crate::plugin::runtime_thread::is_runtime_thread;
     pub use crate::plugin::schema::mistakes::{unknown_placeholders, warn_of_unset_credentials};
     pub use crate::plugin::schema::redact::is_blank;
     pub use crate::plugin::schema::{address_identity, credential_templates};

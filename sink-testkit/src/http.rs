@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use dispatch_api::plugin::HostServices;
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -117,6 +118,14 @@ impl<S: PostingSink> Endpoints<S> {
 
 #[async_trait]
 impl<S: PostingSink> Fixture for Endpoints<S> {
+    /// Hides the caller's proxy variables, because the endpoint is in this process.
+    fn services(&self) -> HostServices {
+        HostServices::new().with_environment(|name| {
+            let is_proxy = name.to_ascii_uppercase().ends_with("_PROXY");
+            std::env::var(name).ok().filter(|_| !is_proxy)
+        })
+    }
+
     async fn create(&self, name: &str) -> Result<Destination, FixtureError> {
         lock(&self.stored).insert(name.to_owned(), Vec::new());
         Ok(Destination::new(name))

@@ -6,6 +6,7 @@ pub mod backlog;
 pub mod conformance;
 #[cfg(feature = "conformance")]
 pub mod doubles;
+mod file_limit;
 #[cfg(feature = "conformance")]
 pub mod http;
 #[cfg(feature = "conformance")]

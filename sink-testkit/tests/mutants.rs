@@ -2,8 +2,8 @@
 //! fail its designated case with the expected text. To run only the mutants of one case, pass the
 //! case's name as a filter.
 //!
-//! Without `TEST_SIZE=full` or a filter, one mutant in eight runs and the others are ignored. The
-//! cases for transport faults need sockets, so they use the mutants of [`pool`].
+//! Without `TEST_SIZE=full` or a filter, one mutant in eight runs. The cases for transport faults
+//! need sockets, so they use the mutants of [`pool`]. The suite first runs against the correct pool.
 //!
 //! With `LAZY_POOL=1`, this test instead runs the suite against the correct pool that detects a
 //! closed connection only on use, and prints the suite's summary.
@@ -22,7 +22,7 @@ use sink_testkit::conformance::{
 };
 use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
 
-use self::pool::{Detection, MUTANTS, PoolAdapter};
+use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter};
 use self::test_size::sized;
 
 /// All cases use this seed, so that failures are reproducible.
@@ -32,11 +32,24 @@ const SEED: u64 = 1;
 /// does not declare the case's capability.
 type Rule = (&'static str, bool);
 
+const LAZY_POOL: PoolAdapter = PoolAdapter {
+    detection: Detection::OnUse,
+    ..PoolAdapter::CORRECT
+};
+
 fn main() -> ExitCode {
     if std::env::var_os("LAZY_POOL").is_some() {
-        let (detection, bug) = (Detection::OnUse, None);
-        return sink_testkit::conformance::main(PoolAdapter { detection, bug }, 0);
+        return sink_testkit::conformance::main(LAZY_POOL, 0);
     }
+
+    let correct_pool = sink_testkit::conformance::main(PoolAdapter::CORRECT, 38);
+    match run_mutants() {
+        ExitCode::SUCCESS => correct_pool,
+        failure => failure,
+    }
+}
+
+fn run_mutants() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // The pool's cases spend most of their time waiting, so many can run in parallel.
     arguments.test_threads.get_or_insert(12);
@@ -45,29 +58,30 @@ fn main() -> ExitCode {
     let cases = profiles.iter().flat_map(cases_of);
     let rules = cases.flat_map(|case| [(case.id, false), (case.id, case.has_inverse())]);
     let mut unbroken: BTreeSet<Rule> = rules.collect();
-    let mut trials = pool_trials(runs_all);
+
+    let mut trials = match runs_all {
+        true => pool_trials(),
+        false => vec![Trial::ignorable_test("the other mutants", || {
+            Ok(Completion::ignored_with("needs TEST_SIZE=full"))
+        })],
+    };
     for mutant in MUTANTS {
         unbroken.remove(&(mutant.case, false));
     }
-    for mutant in mutants::all() {
+    for (index, mutant) in mutants::all().enumerate() {
         let adapter = ReferenceAdapter::broken(mutant);
         let (profile, case) = found(&adapter, mutant);
         unbroken.remove(&(case.id, case.is_inverted(&profile)));
         let adapter: Arc<dyn Adapter> = Arc::new(adapter);
         let name = format!("{}: {}", mutant.case, mutant.fault);
-        let is_selected = runs_all || trials.len().is_multiple_of(8);
-        trials.push(Trial::ignorable_test(name, move || {
-            if !is_selected {
-                return Ok(Completion::ignored_with("needs TEST_SIZE=full"));
-            }
-            is_noticed(
-                mutant.case,
-                mutant.says,
-                run_case(&adapter, &profile, &case, SEED),
-            )?;
-            Ok(Completion::Completed)
-        }));
+        if runs_all || index.is_multiple_of(8) {
+            trials.push(Trial::test(name, move || {
+                let result = run_case(&adapter, &profile, &case, SEED);
+                is_noticed(mutant.case, mutant.says, result)
+            }));
+        }
     }
+
     trials.push(Trial::test(
         "every rule has a mutant",
         move || match unbroken.is_empty() {
@@ -81,49 +95,33 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the tests that run the suite against the correct pool, and the cases for transport
-/// faults against the pool's mutants.
-fn pool_trials(runs_all: bool) -> Vec<Trial> {
-    let run = |detection, bug, case: &Case| {
-        let adapter: Arc<dyn Adapter> = Arc::new(PoolAdapter { detection, bug });
+/// Returns the tests of the pool's mutants, and of its correct variants.
+fn pool_trials() -> Vec<Trial> {
+    let run = |pool: PoolAdapter, case: &Case| {
+        let adapter: Arc<dyn Adapter> = Arc::new(pool);
         run_case(&adapter, &adapter.profiles()[0], case, SEED)
     };
-    let (detection, bug) = (Detection::OnCheckout, None);
-    let cases = cases_of(&PoolAdapter { detection, bug }.profiles()[0]);
+    let logging_in = |pool| PoolAdapter {
+        login: Some(Login::Required),
+        ..pool
+    };
+
     let mut trials = Vec::new();
-    for case in cases {
-        let name = format!("{}: a correct pool passes", case.id);
-        trials.push(Trial::ignorable_test(name, move || {
-            match run(detection, bug, &case) {
-                Err(failure) if failure.kind() == FailureKind::NotApplicable => Ok(
-                    Completion::ignored_with("not applicable: the pool has a minimal fixture"),
-                ),
-                result => Ok(result.map(|()| Completion::Completed)?),
-            }
-        }));
-        if case.capabilities.contains(&Capability::Proxy) {
-            let name = format!("{}: a correct lazy pool passes", case.id);
-            trials.push(Trial::ignorable_test(name, move || {
-                if !runs_all {
-                    return Ok(Completion::ignored_with("needs TEST_SIZE=full"));
-                }
-                run(Detection::OnUse, bug, &case)?;
-                Ok(Completion::Completed)
-            }));
+    for case in cases_of(&PoolAdapter::CORRECT.profiles()[0]) {
+        let correct = match case.id {
+            LOGIN => vec![logging_in(PoolAdapter::CORRECT), logging_in(LAZY_POOL)],
+            _ if case.capabilities.contains(&Capability::Proxy) => vec![LAZY_POOL],
+            _ => Vec::new(),
+        };
+        for pool in correct {
+            let name = format!("{}: {pool:?} passes", case.id);
+            trials.push(Trial::test(name, move || Ok(run(pool, &case)?)));
         }
+
         for mutant in MUTANTS.iter().filter(|it| it.case == case.id) {
-            let pool = match mutant.detection {
-                Detection::OnCheckout => "pool",
-                Detection::OnUse => "lazy pool",
-            };
-            let name = format!("{}: a {pool} with {:?}", case.id, mutant.bug);
-            trials.push(Trial::ignorable_test(name, move || {
-                if !runs_all {
-                    return Ok(Completion::ignored_with("needs TEST_SIZE=full"));
-                }
-                let result = run(mutant.detection, Some(mutant.bug), &case);
-                is_noticed(case.id, mutant.says, result)?;
-                Ok(Completion::Completed)
+            let name = format!("{}: {:?}", case.id, mutant.pool);
+            trials.push(Trial::test(name, move || {
+                is_noticed(case.id, mutant.says, run(mutant.pool, &case))
             }));
         }
     }

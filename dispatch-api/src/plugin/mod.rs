@@ -23,7 +23,7 @@ mod per_runtime_client;
 mod publish;
 pub(crate) mod registry;
 mod restrictions;
-mod runtime_thread;
+pub(crate) mod runtime_thread;
 pub(crate) mod schema;
 pub(crate) mod services;
 mod sink_core;

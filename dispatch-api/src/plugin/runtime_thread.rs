@@ -1,5 +1,6 @@
 //! A thread for background work that must not depend on any caller's runtime.
 
+use std::cell::Cell;
 use std::sync::{OnceLock, mpsc};
 use std::{io, panic, thread};
 
@@ -81,12 +82,28 @@ impl RuntimeThread {
     }
 }
 
+thread_local! {
+    static IS_RUNTIME_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the caller runs on a [`RuntimeThread`], or in one of its blocking tasks. The conformance
+/// suite searches the logs of these threads for secrets.
+#[must_use]
+pub fn is_runtime_thread() -> bool {
+    IS_RUNTIME_THREAD.get()
+}
+
 fn start(name: &str) -> io::Result<Running> {
     let (sender, started) = mpsc::sync_channel(1);
+    let mark = || IS_RUNTIME_THREAD.set(true);
+    let mut builder = Builder::new_current_thread();
+    builder.enable_all().on_thread_start(mark);
+
     // The new thread builds the runtime itself. If the caller built it and spawning then failed,
     // the caller would have to drop a runtime, which is not allowed in async code.
-    let run = move || match Builder::new_current_thread().enable_all().build() {
+    let run = move || match builder.build() {
         Ok(runtime) => {
+            mark();
             let (stop, stopped) = oneshot::channel();
             let handle = runtime.handle().clone();
             let _ = sender.send(Ok(Running {

@@ -26,6 +26,8 @@ pub struct Case {
     pub operation: Operation,
     /// The faults that the fixture must be able to inject into those requests.
     pub faults: &'static [FaultKind],
+    /// Whether the case can find, while it runs, that it does not apply.
+    pub(super) is_optional: bool,
     run: CaseFn,
     /// The test that runs instead of `run` if a required capability is not declared.
     inverse: Option<CaseFn>,
@@ -40,6 +42,7 @@ impl Case {
             capabilities: &[],
             operation: Operation::Send,
             faults: &[],
+            is_optional: false,
             run,
             inverse: None,
         }
@@ -59,6 +62,12 @@ impl Case {
     ) -> Self {
         self.operation = operation;
         self.faults = faults;
+        self
+    }
+
+    /// Marks a case that can find, while it runs, that it does not apply.
+    pub(super) const fn optional(mut self) -> Self {
+        self.is_optional = true;
         self
     }
 

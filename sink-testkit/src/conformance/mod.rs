@@ -12,7 +12,7 @@
 //! - [`Fixture::stored`] reads the delivered messages without going through the plugin.
 //! - The suite defines the expected values. A fixture can declare what a plugin does, but cannot
 //!   decide whether a case passes.
-//! - A case that does not apply is ignored, with the reason. A minimum number of cases must run.
+//! - A case that does not apply is counted in the summary. A minimum number of cases must run.
 //!
 //! The sinks of a case share one `HostServices` pool, as they do in a host, except during transport
 //! faults. A stalled request must never block a sink that has a separate pool. It may delay sinks
@@ -21,18 +21,18 @@
 //! # Reports
 //!
 //! A failure names the rule, the step, the expected and observed results, the sink's error and the
-//! random seed. Set `CONFORMANCE_SEED` to that seed to repeat the run's random choices.
+//! seed. Every run makes the same random choices, unless you set `CONFORMANCE_SEED` to another seed.
 //!
 //! | Report | What to do |
 //! |---|---|
 //! | A failure that starts with `kit:` | Fix the fixture or its server. The failure says nothing about the plugin. |
 //! | `the first case failed, so no other case ran` | Fix the fixture or the sink until the suite can read back a delivered message. |
-//! | `only 21 cases ran, but the minimum is 22` | Find the case that is now ignored, or lower the argument of [`main`]. |
+//! | `only 21 cases ran, but the minimum is 22` | Find the case that no longer applies, or lower the argument of [`main`]. With the filter `::`, the suite lists such cases. |
 //! | `Not claimed by the plugin` | If the plugin has one of the listed features, declare it in the profile. |
 //! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, as the next section describes. |
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
 //! | `180 of 188 transport faults reached the sink` | The client backed off for longer than the suite waits. Shorten its backoff in the fixture's options. |
-//! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Run the suite again to cover other byte offsets. |
+//! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Set `CONFORMANCE_SEED` to cover other byte offsets. |
 //! | `Not proved on this server` | These cases are listed in `Adapter::divergences`. Run them against another server. |
 //! | `Next: Fixture::…` | Implement this method next, because it tests the most additional rules. If your protocol cannot have a fault, list the fault in `Profile::with_inapplicable_faults`. |
 //!
@@ -183,6 +183,7 @@ mod case;
 mod context;
 mod failure;
 mod fault;
+mod files;
 mod fixture;
 mod history;
 mod nowhere;

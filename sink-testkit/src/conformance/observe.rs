@@ -6,9 +6,12 @@ use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
+use dispatch_api::__private::is_runtime_thread;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+use tracing::Metadata;
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::dynamic_filter_fn;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
@@ -17,6 +20,8 @@ pub(super) const SENT: &str = "messaging_client_sent_messages_total";
 /// The label of that counter that holds the error code. It is empty for a success.
 pub(super) const ERROR: &str = "error_type";
 
+type Log = Arc<Mutex<Vec<u8>>>;
+
 /// Captures the metrics, spans and log records of code that runs on this thread.
 ///
 /// It captures metrics while [`Observer::metrics`] is installed as the thread's recorder. It
@@ -24,7 +29,7 @@ pub(super) const ERROR: &str = "error_type";
 #[derive(Debug, Default)]
 pub struct Observer {
     recorder: DebuggingRecorder,
-    text: Arc<Mutex<Vec<u8>>>,
+    text: Log,
     /// The prefixes of the targets whose trace-level records are ignored.
     wire_logs: &'static [&'static str],
 }
@@ -63,13 +68,11 @@ impl Observer {
         INSTALLED.call_once(|| {
             // All threads share one subscriber. `tracing` caches for the whole process which
             // callsites are enabled, and temporary subscribers would race with that cache.
-            let is_heard = dynamic_filter_fn(|metadata, _| {
-                HEARD.with_borrow(|heard| heard.as_ref().is_some_and(|heard| heard.hears(metadata)))
-            });
+            let is_heard = dynamic_filter_fn(|metadata, _| !captures_of(metadata).is_empty());
             let layer = tracing_subscriber::fmt::layer()
                 .with_span_events(FmtSpan::NEW | FmtSpan::CLOSE)
                 .with_ansi(false)
-                .with_writer(|| Writer)
+                .with_writer(Captures)
                 .with_filter(is_heard);
             let subscriber = tracing_subscriber::registry().with(layer);
             // If no records were captured, the checks for leaked secrets would always pass.
@@ -81,13 +84,28 @@ impl Observer {
                 "the suite hears every level: no feature of tracing may leave some out"
             );
         });
-        let before = HEARD.replace(Some(Heard {
+        Listening {
+            before: HEARD.replace(Some(self.capture())),
+            shared: None,
+            _of_this_thread: PhantomData,
+        }
+    }
+
+    /// Like [`Observer::listen`], but also captures the records of every `RuntimeThread`.
+    ///
+    /// A plugin may share such a thread between all its sinks, so the log includes records of other
+    /// cases. It can be searched for a leak, but its records cannot be counted.
+    pub(super) fn listen_for_leaks(&self) -> Listening {
+        let mut listening = self.listen();
+        lock(&OF_RUNTIME_THREADS).push(self.capture());
+        listening.shared = Some(Arc::clone(&self.text));
+        listening
+    }
+
+    fn capture(&self) -> Heard {
+        Heard {
             text: Arc::clone(&self.text),
             wire_logs: self.wire_logs,
-        }));
-        Listening {
-            before,
-            _of_this_thread: PhantomData,
         }
     }
 
@@ -150,14 +168,27 @@ thread_local! {
     static HEARD: RefCell<Option<Heard>> = const { RefCell::new(None) };
 }
 
+/// The captures that are active on every `RuntimeThread`.
+static OF_RUNTIME_THREADS: Mutex<Vec<Heard>> = Mutex::new(Vec::new());
+
+/// Returns the logs that receive this record of the current thread.
+fn captures_of(metadata: &Metadata<'_>) -> Vec<Log> {
+    let log = |heard: &Heard| heard.hears(metadata).then(|| Arc::clone(&heard.text));
+    let mut logs = HEARD.with_borrow(|heard| Vec::from_iter(heard.as_ref().and_then(log)));
+    if is_runtime_thread() {
+        logs.extend(lock(&OF_RUNTIME_THREADS).iter().filter_map(log));
+    }
+    logs
+}
+
 #[derive(Debug)]
 struct Heard {
-    text: Arc<Mutex<Vec<u8>>>,
+    text: Log,
     wire_logs: &'static [&'static str],
 }
 
 impl Heard {
-    fn hears(&self, metadata: &tracing::Metadata<'_>) -> bool {
+    fn hears(&self, metadata: &Metadata<'_>) -> bool {
         let is_wire_log = *metadata.level() == tracing::Level::TRACE
             && self
                 .wire_logs
@@ -171,24 +202,41 @@ impl Heard {
 #[derive(Debug)]
 pub struct Listening {
     before: Option<Heard>,
+    /// The log to remove from `OF_RUNTIME_THREADS`.
+    shared: Option<Log>,
     _of_this_thread: PhantomData<*const ()>,
 }
 
 impl Drop for Listening {
     fn drop(&mut self) {
         HEARD.set(self.before.take());
+        if let Some(log) = &self.shared {
+            lock(&OF_RUNTIME_THREADS).retain(|heard| !Arc::ptr_eq(&heard.text, log));
+        }
     }
 }
 
-struct Writer;
+struct Captures;
+
+impl MakeWriter<'_> for Captures {
+    type Writer = Writer;
+
+    fn make_writer(&self) -> Writer {
+        Writer(Vec::new())
+    }
+
+    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Writer {
+        Writer(captures_of(metadata))
+    }
+}
+
+struct Writer(Vec<Log>);
 
 impl io::Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        HEARD.with_borrow(|heard| {
-            if let Some(heard) = heard {
-                lock(&heard.text).extend_from_slice(bytes);
-            }
-        });
+        for log in &self.0 {
+            lock(log).extend_from_slice(bytes);
+        }
         Ok(bytes.len())
     }
 

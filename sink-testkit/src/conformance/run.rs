@@ -18,29 +18,26 @@ use super::fixture::Adapter;
 use super::profile::{Clock, Profile};
 use super::progress::Progress;
 
+/// The real time after which a case counts as hanging. The longest cases need ten seconds, and
+/// over a minute on a busy machine.
+const HANG_TIMEOUT: Duration = Duration::from_secs(240);
+/// The time after which a case's thread is abandoned. The timeout on the case's own runtime is not
+/// enough, because it may never expire if the clock is paused or the thread is blocked.
+pub(super) const THREAD_TIMEOUT: Duration = Duration::from_secs(270);
+
 /// Runs a case in one mode of an adapter, on its own runtime and thread.
 ///
-/// A case that hangs fails with the step at which it hung. It fails after at most 60 s of real time
-/// on a paused clock, or 90 s on a real clock. If it is still running then, its thread is
-/// abandoned.
+/// A case that hangs fails with the step at which it hung. It fails after at most 270 s of real
+/// time. If it is still running then, its thread is abandoned.
 pub fn run_case(adapter: &Arc<dyn Adapter>, profile: &Profile, case: &Case, seed: u64) -> Checked {
     run_case_within(
-        time_limit(profile),
+        THREAD_TIMEOUT,
         adapter,
         profile,
         case,
         seed,
         &Progress::new(),
     )
-}
-
-/// Returns a case's limit in real time. The timeout on the case's own runtime is not enough,
-/// because it may never expire if the clock is paused or the thread is blocked.
-pub(super) fn time_limit(profile: &Profile) -> Duration {
-    match profile.clock {
-        Clock::Paused => Duration::from_secs(60),
-        Clock::Real => Duration::from_secs(90),
-    }
 }
 
 /// Like [`run_case`], but with the given limit in real time.
@@ -53,6 +50,8 @@ pub(super) fn run_case_within(
     progress: &Progress,
 ) -> Checked {
     let play = case.played_by(profile)?;
+    let _files = super::files::reserve(profile);
+
     let (adapter, profile) = (Arc::clone(adapter), profile.clone());
     let now = progress.clone();
     let (result, played) = mpsc::sync_channel(1);
@@ -85,7 +84,7 @@ pub(super) fn run_case_within(
 fn on_a_runtime(clock: Clock, now: &Progress, case: impl Future<Output = Checked>) -> Checked {
     let budget = match clock {
         Clock::Paused => Duration::from_secs(24 * 3600),
-        Clock::Real => Duration::from_secs(60),
+        Clock::Real => HANG_TIMEOUT,
     };
     let runtime = Builder::new_current_thread()
         .enable_all()

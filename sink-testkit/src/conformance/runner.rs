@@ -2,12 +2,11 @@
 
 mod gap;
 mod report;
+mod threads;
 
 use std::collections::BTreeSet;
-use std::panic::resume_unwind;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
@@ -16,9 +15,8 @@ pub(super) use self::report::Report;
 use super::cases_of;
 use super::failure::{Checked, Failure, FailureKind};
 use super::fixture::Adapter;
-use super::profile::{Clock, Profile};
 use super::progress::Progress;
-use super::run::{run_case, run_case_within, time_limit};
+use super::run::{THREAD_TIMEOUT, run_case, run_case_within};
 
 /// The number of runs that a listed divergence must pass before it counts as fixed. One run is not
 /// enough, because the divergence may depend on a race in the server.
@@ -29,7 +27,8 @@ pub(super) struct Play {
     /// The test's name, in the form `mode::case`.
     pub(super) name: String,
     pub(super) rule: &'static str,
-    pub(super) clock: Clock,
+    /// Whether the case can turn out not to apply.
+    pub(super) is_optional: bool,
     /// The reason why the case must fail, if it is listed as a divergence.
     pub(super) divergence: Option<&'static str>,
     /// The declarations that the case needs and the mode lacks.
@@ -41,12 +40,27 @@ pub(super) struct Play {
 type Run = dyn Fn(u64, &Progress) -> Checked + Send;
 
 impl Play {
-    /// Runs the case once. A listed divergence is repeated until it fails, up to `DIVERGENCE_RUNS`
-    /// times.
-    fn result(&self, seed: u64, progress: &Progress) -> Checked {
+    /// Runs the case once, and records its result. A listed divergence is repeated until it fails,
+    /// up to `DIVERGENCE_RUNS` times.
+    fn complete(&self, seed: Option<u64>, report: &Mutex<Report>) -> Result<Completion, Failed> {
+        let Self { name, rule, .. } = self;
+        let (seed, progress) = (seed.unwrap_or_else(|| seed_of(name)), Progress::new());
+
         let runs = self.divergence.map_or(1, |_| DIVERGENCE_RUNS);
-        (0..runs).try_for_each(|_| (self.run)(seed, progress))
+        let result = (0..runs).try_for_each(|_| (self.run)(seed, &progress));
+        lock(report).record(name, &self.gaps, &result, progress.coverage());
+
+        judged(result, self.divergence).map_err(|text| {
+            format!("{name}\nrule: {rule}\n{text}\nseed: CONFORMANCE_SEED={seed}").into()
+        })
     }
+}
+
+/// Returns a seed that is the same in every run, but differs between the modes of a case.
+fn seed_of(test: &str) -> u64 {
+    test.bytes().fold(0, |seed: u64, byte| {
+        seed.wrapping_mul(31).wrapping_add(byte.into())
+    })
 }
 
 /// Runs the conformance suite as the main function of a test target.
@@ -62,9 +76,13 @@ impl Play {
 /// ```
 ///
 /// Each case is a test named `mode::case` and takes the usual arguments of `cargo test`. A case
-/// that needs something the adapter does not declare is ignored, with the reason. An unfiltered
-/// run fails if fewer than `minimum` cases run in all modes together, so that lost coverage is
-/// noticed.
+/// that does not apply to a mode is counted in the summary. A filtered run has no summary, and lists
+/// such a case as ignored, with the reason. An unfiltered run fails if fewer than `minimum` cases
+/// run in all modes together, so that lost coverage is noticed.
+///
+/// The suite raises the process's soft limit of open files. It runs 16 cases at once, or the number
+/// in `--test-threads` or `RUST_TEST_THREADS`, but at most eight per core, and fewer if their
+/// connections would exceed that limit.
 ///
 /// The run stops early if a simple delivery cannot be read back. It ends with a summary of the
 /// rules that no mode proved, which separates those that the plugin does not claim from those that
@@ -72,11 +90,13 @@ impl Play {
 ///
 /// | Variable | Effect |
 /// |---|---|
-/// | `CONFORMANCE_SEED` | Sets the random seed. Every failure prints the seed that it used. |
+/// | `CONFORMANCE_SEED` | Replaces the fixed seed of each case. Every failure prints the seed that it used. |
 /// | `REQUIRE_LIVE=1`, `<ADAPTER>_REQUIRE_LIVE=1` | Fails the run if the adapter is unavailable. Otherwise the suite is reported as ignored, with the reason. |
 pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
     let adapter: Arc<dyn Adapter> = Arc::new(adapter);
-    let arguments = Arguments::from_args();
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads = Some(threads::count(arguments.test_threads));
+
     let result = match adapter.unavailable() {
         Some(reason) if has_to_run(adapter.name()) => {
             Err(format!("the suite is required but cannot run: {reason}"))
@@ -105,25 +125,24 @@ pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
 /// Runs the first case in every mode before an unfiltered run. If that case fails, the results of
 /// the others would be meaningless.
 fn first_pass(adapter: &Arc<dyn Adapter>, arguments: &Arguments) -> Result<(), String> {
-    if arguments.list || arguments.filter.is_some() {
+    if !runs_all(arguments) {
         return Ok(());
     }
-    let run = |profile: &Profile| {
-        let first = cases_of(profile)[0];
-        run_case(adapter, profile, &first, 1).map_err(|failure| {
+
+    let threads = arguments.test_threads.unwrap_or(1);
+    let results = threads::map(threads, adapter.profiles(), |profile| {
+        let first = cases_of(&profile)[0];
+        run_case(adapter, &profile, &first, 1).map_err(|failure| {
             let (mode, id) = (&profile.mode, first.id);
             format!("the first case failed, so no other case ran: {mode}::{id}: {failure}")
         })
-    };
-    let profiles = adapter.profiles();
-    let threads = arguments.test_threads.unwrap_or(profiles.len()).max(1);
-    profiles.chunks(threads).try_for_each(|profiles| {
-        thread::scope(|scope| {
-            let runs = Vec::from_iter(profiles.iter().map(|profile| scope.spawn(|| run(profile))));
-            runs.into_iter()
-                .try_for_each(|run| run.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })
-    })
+    });
+    results.into_iter().collect()
+}
+
+fn runs_all(arguments: &Arguments) -> bool {
+    let is_filtered = arguments.filter.is_some() || !arguments.skip.is_empty() || arguments.ignored;
+    !is_filtered && !arguments.list && !arguments.bench
 }
 
 fn plays(adapter: &Arc<dyn Adapter>) -> Vec<Play> {
@@ -136,18 +155,11 @@ fn plays(adapter: &Arc<dyn Adapter>) -> Vec<Play> {
             plays.push(Play {
                 name: format!("{}::{}", profile.mode, case.id),
                 rule: case.rule,
-                clock: profile.clock,
+                is_optional: case.is_optional || case.played_by(&profile).is_err(),
                 divergence: divergence.map(|known| known.reason),
                 gaps: Gap::of_case(&case, &profile),
                 run: Box::new(move |seed, progress| {
-                    run_case_within(
-                        time_limit(&profile),
-                        &adapter,
-                        &profile,
-                        &case,
-                        seed,
-                        progress,
-                    )
+                    run_case_within(THREAD_TIMEOUT, &adapter, &profile, &case, seed, progress)
                 }),
             });
         }
@@ -162,7 +174,7 @@ fn has_to_run(name: &str) -> bool {
 }
 
 pub(super) fn play_all(
-    mut arguments: Arguments,
+    arguments: Arguments,
     plays: Vec<Play>,
     minimum: usize,
     report: Report,
@@ -174,32 +186,30 @@ pub(super) fn play_all(
                 .map_err(|_| format!("CONFORMANCE_SEED must be a number from 0 to {}", u64::MAX))?,
         ),
     };
-    if plays.iter().any(|play| play.clock == Clock::Real) {
-        // Cases on a real clock mostly wait, so use more threads than there are cores.
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        arguments.test_threads.get_or_insert(cores * 8);
-    }
+
     // Install the subscriber before any case starts. A span that a case first used during the
     // installation would stay disabled.
     if !tracing::dispatcher::has_been_set() {
         drop(super::observe::Observer::new().listen());
     }
+
     let report = Arc::new(Mutex::new(report));
-    let trials = plays.into_iter().map(|play| {
-        let report = Arc::clone(&report);
-        Trial::ignorable_test(play.name.clone(), move || {
-            let seed = seed.unwrap_or_else(|| fastrand::u64(..));
-            let progress = Progress::new();
-            let result = play.result(seed, &progress);
-            lock(&report).record(&play.name, &play.gaps, &result, progress.coverage());
-            judged(result, play.divergence).map_err(|text| {
-                let Play { name, rule, .. } = &play;
-                let text = format!("{name}\nrule: {rule}\n{text}\nseed: CONFORMANCE_SEED={seed}");
-                Failed::from(text)
-            })
-        })
+    let trials = threads::map(arguments.test_threads.unwrap_or(1), plays, |play| {
+        let (name, report) = (play.name.clone(), Arc::clone(&report));
+        if !play.is_optional || play.divergence.is_some() || !runs_all(&arguments) {
+            return Some(Trial::ignorable_test(name, move || {
+                play.complete(seed, &report)
+            }));
+        }
+
+        // The harness cannot withdraw a test, so this case runs before it is listed.
+        match play.complete(seed, &report) {
+            Ok(Completion::Ignored { .. }) => None,
+            result => Some(Trial::ignorable_test(name, || result)),
+        }
     });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+    let conclusion = libtest_mimic::run(&arguments, trials.into_iter().flatten().collect());
+
     let report = lock(&report);
     let played = report.cases_run;
     if conclusion.has_failed() {
@@ -211,8 +221,8 @@ pub(super) fn play_all(
     }
     if are_all && played < minimum {
         return Err(format!(
-            "only {played} cases ran, but the minimum is {minimum}: find the case that is now \
-             ignored, or lower the argument of `conformance::main`"
+            "only {played} cases ran, but the minimum is {minimum}: find the case that no \
+             longer applies, or lower the argument of `conformance::main`"
         ));
     }
     Ok(())

@@ -13,7 +13,7 @@ use super::case::CaseFn;
 use super::progress::Progress;
 use super::run::run_case_within;
 use super::runner::{Play, Report, play_all};
-use super::{Adapter, Case, Checked, Clock, Failure, FailureKind, Fault};
+use super::{Adapter, Case, Checked, Failure, FailureKind, Fault};
 use crate::reference::ReferenceAdapter;
 
 fn broken() -> Checked {
@@ -33,12 +33,17 @@ type Ending = (fn() -> Checked, Option<&'static str>);
 
 /// Runs these cases and returns the result of the run. At least `expected` cases must run.
 fn run(plays: &[Ending], expected: usize, filter: Option<&str>) -> Result<(), String> {
+    output(plays, expected, filter).map(drop)
+}
+
+/// Like [`run`], but returns the harness's output.
+fn output(plays: &[Ending], expected: usize, filter: Option<&str>) -> Result<String, String> {
     let plays = plays.iter().enumerate().map(|(number, (run, divergence))| {
         let run = *run;
         Play {
             name: format!("mode::case-{number}"),
             rule: "a rule",
-            clock: Clock::Paused,
+            is_optional: true,
             divergence: *divergence,
             gaps: [].into(),
             run: Box::new(move |_, _| run()),
@@ -51,7 +56,17 @@ fn run(plays: &[Ending], expected: usize, filter: Option<&str>) -> Result<(), St
         logfile: Some(log.path().display().to_string()),
         ..Arguments::default()
     };
-    play_all(arguments, plays.collect(), expected, Report::default())
+    play_all(arguments, plays.collect(), expected, Report::default())?;
+    Ok(std::fs::read_to_string(log).unwrap())
+}
+
+#[test]
+fn a_case_that_does_not_apply_is_listed_only_in_a_filtered_run() {
+    for (filter, ignored) in [(None, 0), (Some("case"), 1)] {
+        let output = output(&[(|| Ok(()), None), (not_there, None)], 1, filter).unwrap();
+        let totals = format!("1 passed; 0 failed; {ignored} ignored");
+        assert!(output.contains(&totals), "{output}");
+    }
 }
 
 #[test]
@@ -61,8 +76,8 @@ fn a_run_fails_for_a_case_that_fails_and_for_one_that_is_not_played() {
     let failed = Err("1 cases failed".to_owned());
     let played = |played, expected| {
         Err(format!(
-            "only {played} cases ran, but the minimum is {expected}: find the case that is now \
-             ignored, or lower the argument of `conformance::main`"
+            "only {played} cases ran, but the minimum is {expected}: find the case that no \
+             longer applies, or lower the argument of `conformance::main`"
         ))
     };
     assert_eq!(run(&[(passes, None), (not_there, None)], 1, None), Ok(()));

@@ -419,12 +419,14 @@ impl SqsServerBuilder {
         self
     }
 
-    /// Starts the server.
+    /// Starts the server, and raises the process's soft limit of open files for its connections.
     ///
     /// # Errors
     ///
     /// Fails if the address cannot be bound.
     pub async fn start(self) -> io::Result<SqsServer> {
+        crate::file_limit::raise();
+
         let listener = TcpListener::bind(self.address).await?;
         let site = Site {
             address: listener.local_addr()?,

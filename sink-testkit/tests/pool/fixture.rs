@@ -2,7 +2,8 @@
 //!
 //! The server greets a client with a line. It responds to each line
 //! `<queue> <message>\t<attributes>` with `+<id>`, or with `-` if there is no such queue. After a
-//! failover, older connections stay open and get only `!`.
+//! failover, older connections stay open and get only `!`. The line `login <password>` has no
+//! response, and a server that requires it responds with `?` until then.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,18 +21,35 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Mutex;
 
-use super::sink::{Bug, Detection, PLUGIN};
+use super::sink::{Bug, Detection, PLUGIN, password_of};
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct PoolAdapter {
     pub(crate) detection: Detection,
+    pub(crate) login: Option<Login>,
     pub(crate) bug: Option<Bug>,
+}
+
+impl PoolAdapter {
+    pub(crate) const CORRECT: Self = Self {
+        detection: Detection::OnCheckout,
+        login: None,
+        bug: None,
+    };
+}
+
+/// Whether the server also stores the messages of a connection that has not logged in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Login {
+    Optional,
+    Required,
 }
 
 #[derive(Default)]
 struct State {
     queues: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
     failovers: AtomicUsize,
+    requires_login: bool,
 }
 
 struct Server {
@@ -57,7 +75,8 @@ impl Adapter for PoolAdapter {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        let profile = Profile::sink("pool", &PLUGIN, Guarantees::new(true));
+        let profile = Profile::sink("pool", &PLUGIN, Guarantees::new(true))
+            .with_capabilities(self.login.map(|_| Capability::Credentials));
         vec![profile.with_capabilities([
             Capability::Proxy,
             Capability::Receipt,
@@ -69,7 +88,10 @@ impl Adapter for PoolAdapter {
     async fn fixture(&self, _: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
         let listener = TcpListener::bind("127.0.0.1:0").await?.into_std()?;
         let proxy = FaultProxy::tcp(listener.local_addr()?.to_string())?;
-        let state = Arc::default();
+        let state = Arc::new(State {
+            requires_login: self.login == Some(Login::Required),
+            ..State::default()
+        });
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -96,13 +118,19 @@ async fn serve(client: TcpStream, state: Arc<State>) -> io::Result<()> {
     let failovers = state.failovers.load(Ordering::SeqCst);
     let mut client = BufReader::new(client);
     client.write_all(b"ready\n").await?;
+    let mut user = None;
     loop {
         let mut line = String::new();
         client.read_line(&mut line).await?;
         let Some((queue, body)) = line.strip_suffix('\n').and_then(|it| it.split_once(' ')) else {
             return Ok(());
         };
+        if queue == "login" {
+            user = Some("pool".to_owned());
+            continue;
+        }
         let response = match state.queues.lock().await.get_mut(queue) {
+            _ if state.requires_login && user.is_none() => "?\n".to_owned(),
             _ if state.failovers.load(Ordering::SeqCst) > failovers => "!\n".to_owned(),
             Some(queue) => {
                 let id = format!("{:08}", queue.len());
@@ -112,6 +140,7 @@ async fn serve(client: TcpStream, state: Arc<State>) -> io::Result<()> {
                     message.attributes.push((name, value.into()));
                 }
                 message.provider_id = Some(id.clone());
+                message.sent_by.clone_from(&user);
                 queue.push(message);
                 format!("+{id}\n")
             }
@@ -150,8 +179,17 @@ impl Fixture for Server {
             "server": self.proxy.address(),
             "queue": queue.name(),
             "detection": self.adapter.detection,
+            "logs_in": self.adapter.login.is_some(),
             "bug": self.adapter.bug,
         })
+    }
+
+    fn secrets(&self) -> Vec<String> {
+        Vec::from_iter(
+            self.adapter
+                .login
+                .map(|_| password_of(&self.proxy.address())),
+        )
     }
 
     async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {

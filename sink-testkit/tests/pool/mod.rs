@@ -3,13 +3,12 @@
 mod fixture;
 mod sink;
 
-pub(crate) use self::fixture::PoolAdapter;
+pub(crate) use self::fixture::{Login, PoolAdapter};
 use self::sink::Bug;
 pub(crate) use self::sink::Detection;
 
 pub(crate) struct PoolMutant {
-    pub(crate) bug: Bug,
-    pub(crate) detection: Detection,
+    pub(crate) pool: PoolAdapter,
     pub(crate) case: &'static str,
     /// Text that the failure report must contain.
     pub(crate) says: &'static str,
@@ -17,8 +16,10 @@ pub(crate) struct PoolMutant {
 
 const fn mutant(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant {
     PoolMutant {
-        bug,
-        detection: Detection::OnCheckout,
+        pool: PoolAdapter {
+            bug: Some(bug),
+            ..PoolAdapter::CORRECT
+        },
         case,
         says,
     }
@@ -27,12 +28,19 @@ const fn mutant(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant 
 /// Creates a mutant of the lazy pool. A fault exposes its bug only after a delivery has failed on
 /// the closed connection.
 const fn lazy(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant {
-    PoolMutant {
-        detection: Detection::OnUse,
-        ..mutant(bug, case, says)
+    let mut mutant = mutant(bug, case, says);
+    mutant.pool.detection = Detection::OnUse;
+    mutant
+}
+
+impl PoolMutant {
+    const fn with(mut self, login: Login) -> Self {
+        self.pool.login = Some(login);
+        self
     }
 }
 
+pub(crate) const LOGIN: &str = "a_replaced_connection_logs_in_again";
 const SILENT: &str = "a_silent_connection_is_replaced";
 const STALLED: &str = "a_stalled_connection_times_out";
 const CONNECT: &str = "a_failed_connect_is_survived";
@@ -70,6 +78,9 @@ pub(crate) const MUTANTS: &[PoolMutant] = &[
     mutant(Bug::RejectionLeaksPool, "a_rejection_leaks_no_connection", "rejected sinks"),
     mutant(Bug::BlocksInHandshake, SLOW, "a blocked runtime"),
     mutant(Bug::KeepsDemotedConnection, "a_failover_needs_no_rebuild", "no longer the primary"),
+    mutant(Bug::SkipsLoginAfterIdleClose, LOGIN, "another sender").with(Login::Optional),
+    mutant(Bug::SkipsLoginAfterIdleClose, LOGIN, "received and rejected").with(Login::Required),
+    mutant(Bug::LogsPasswordOnItsThread, "secrets_are_told_nowhere", "a log record").with(Login::Required),
     lazy(Bug::HandshakeWithoutTimeout, SILENT, "a result by the timeout"),
     lazy(Bug::RefusalIsConfig, STALLED, "a retryable class"),
     lazy(Bug::ReconnectsWithoutBackoff, CONNECT, "a reconnect storm"),

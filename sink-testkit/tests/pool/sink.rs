@@ -10,7 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{
-    Description, HostServices, PerRuntime, Problems, Publish, SinkPlugin, inline_limit,
+    Description, HostServices, PerRuntime, Problems, Publish, RuntimeThread, SinkPlugin,
+    inline_limit,
 };
 use dispatch_api::{Outcome, Receipt, SinkError};
 use futures_util::future::join_all;
@@ -25,6 +26,11 @@ pub(super) static PLUGIN: SinkPlugin = SinkPlugin::of::<Pool>("pool", "lines ove
 
 const SLOTS: usize = 8;
 
+/// Each server has its own password, so that one mutant's leak cannot fail another test.
+pub(super) fn password_of(server: &str) -> String {
+    format!("{server}-s3cret-of-the-pool")
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub(crate) enum Bug {
     AcceptsTruncatedResponse,
@@ -37,6 +43,7 @@ pub(crate) enum Bug {
     IgnoresEof,
     KeepsBrokenConnection,
     KeepsDemotedConnection,
+    LogsPasswordOnItsThread,
     ReadsOnce,
     ReconnectsWithoutBackoff,
     RefusalIsConfig,
@@ -46,6 +53,7 @@ pub(crate) enum Bug {
     ReusesClosed,
     ReusesHalfWritten,
     ReusesUnanswered,
+    SkipsLoginAfterIdleClose,
     TaskOwnsPool,
     TimeoutPerRead,
     WriteWithoutTimeout,
@@ -77,6 +85,8 @@ struct Options {
     /// The timeout of a delivery in milliseconds. 1 to 300000, default 5000.
     #[schemars(range(min = 1, max = 300_000))]
     timeout_ms: Option<u64>,
+    /// Whether each connection starts with a login. Default: false.
+    logs_in: Option<bool>,
     /// The bug to inject. Default: none.
     bug: Option<Bug>,
     /// The point at which a closed connection is detected. Default: on checkout.
@@ -243,6 +253,10 @@ impl Pool {
                 }
                 return Err(not_sent("the server is no longer the primary"));
             }
+            Ok(response) if response == "?" => {
+                self.discard_idle();
+                return Err(not_sent("the server requires a login"));
+            }
             Ok(response) => {
                 return Ok(Receipt::new().with_provider_id(response.trim_start_matches('+')));
             }
@@ -264,11 +278,13 @@ impl Pool {
     }
 
     async fn check_out(&self, deadline: Instant) -> io::Result<TcpStream> {
+        let mut logs_in = self.options.logs_in == Some(true);
         while let Some(stream) = self.idle().lock().expect("no panic").pop() {
             let read = stream.try_read(&mut [0]).map_err(|error| error.kind());
             if read == Err(ErrorKind::WouldBlock) || self.is_lazy() || self.has(Bug::ReusesClosed) {
                 return Ok(stream);
             }
+            logs_in &= !self.has(Bug::SkipsLoginAfterIdleClose);
         }
         let mut stream = timeout_at(deadline, TcpStream::connect(&self.options.server)).await??;
         if self.has(Bug::BlocksInHandshake) {
@@ -276,6 +292,20 @@ impl Pool {
         }
         let deadline = self.deadline_unless(Bug::HandshakeWithoutTimeout, deadline);
         self.read_line(&mut stream, deadline).await?;
+
+        let password = password_of(&self.options.server);
+        if logs_in {
+            stream
+                .write_all(format!("login {password}\n").as_bytes())
+                .await?;
+        }
+        if self.has(Bug::LogsPasswordOnItsThread) {
+            static THREAD: RuntimeThread = RuntimeThread::new("pool");
+            let thread = THREAD.handle().map_err(io::Error::other)?;
+            thread
+                .spawn(async move { tracing::debug!(password, "connected") })
+                .await?;
+        }
         Ok(stream)
     }
 

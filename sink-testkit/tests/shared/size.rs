@@ -2,8 +2,8 @@
 //!
 //! | `TEST_SIZE` | Runs |
 //! |---|---|
-//! | Unset or `small` | The regression seeds, a few other seeds, and small volumes |
-//! | `full` | The seeds and volumes of CI |
+//! | Unset or `small` | A few seeds, and small volumes |
+//! | `full` | The seeds and volumes of CI, with every regression seed |
 
 use std::env::{VarError, var};
 
@@ -17,4 +17,13 @@ pub(crate) fn sized<T>(small: T, full: T) -> T {
             full
         }
     }
+}
+
+/// Returns the cases of a table for the selected size. The small size takes only the first ones.
+#[allow(dead_code, reason = "not every program has a slow table")]
+pub(crate) fn first_or_all<T>(
+    small: usize,
+    cases: impl IntoIterator<Item = T>,
+) -> impl Iterator<Item = T> {
+    cases.into_iter().take(sized(small, usize::MAX))
 }

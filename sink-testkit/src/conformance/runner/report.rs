@@ -51,6 +51,7 @@ impl Verdict {
 #[derive(Default)]
 pub(in crate::conformance) struct Report {
     pub(super) cases_run: usize,
+    inapplicable_cases: usize,
     rounds: Rounds,
     faults: Faults,
     rules: BTreeMap<String, Verdict>,
@@ -105,6 +106,7 @@ impl Report {
             Verdict::NotShown { .. } | Verdict::Unclaimed { .. }
         );
         self.cases_run += usize::from(!was_skipped);
+        self.inapplicable_cases += usize::from(was_skipped);
         let case = test.rsplit("::").next().unwrap_or(test);
         if self.rules.get(case).is_none_or(|other| verdict < *other) {
             self.rules.insert(case.to_owned(), verdict);
@@ -167,7 +169,11 @@ impl fmt::Display for Report {
             }
         }
         let (cases, total) = (self.cases_run, rules(self.rules.len()));
-        writeln!(f, "{cases} cases ran and proved {proved} of {total}.")?;
+        write!(f, "{cases} cases ran and proved {proved} of {total}.")?;
+        match self.inapplicable_cases {
+            0 => writeln!(f)?,
+            count => writeln!(f, " {count} more did not apply.")?,
+        }
         let Faults {
             observed,
             inferred,
@@ -397,7 +403,7 @@ mod tests {
             }
             assert_eq!(
                 report.to_string(),
-                "3 cases ran and proved 1 of 4 rules.\n\
+                "3 cases ran and proved 1 of 4 rules. 4 more did not apply.\n\
                  Not claimed by the plugin (1 rule): Sink::check.\n\
                  Not proved by this fixture (1 rule): the server is slow.\n\
                  Not proved on this server: tags.\n"

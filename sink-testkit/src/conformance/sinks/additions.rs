@@ -17,20 +17,24 @@ pub(super) const CASES: &[Case] = &[
         own_attributes_arrive_or_are_rejected,
         "a delivery's attributes arrive unchanged, and on no other message; a delivery with an \
          attribute that the destination cannot carry is rejected permanently"
-    ),
+    )
+    .optional(),
     case!(
         a_delay_hides_the_message,
         "a delivery's delay reaches the destination, and applies to no other message"
-    ),
+    )
+    .optional(),
     case!(
         a_group_replaces_the_key,
         "a delivery's group becomes the message's key or the message's ankusa_ordering_key \
          attribute"
-    ),
+    )
+    .optional(),
     case!(
         an_own_deduplication_id_replaces_the_envelopes,
         "the destination deduplicates by the id that the caller has chosen"
-    ),
+    )
+    .optional(),
 ];
 
 /// Attribute names and values that some destinations accept, and others must reject.

@@ -47,16 +47,21 @@ async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked
     all_arrive(context, &non_ascii_deliveries(context)).await
 }
 
-/// Delivers all envelopes concurrently to a new destination, and compares each with its stored
+/// Delivers the envelopes, ten at a time, to a new destination, and compares each with its stored
 /// message.
 async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     let mut sink = context.producer().await?;
     if !context.profile.carries_own_bodies {
         sink = sink.with_option("inline_max_bytes", INLINE_MAX)?;
     }
-    let running = deliveries.iter();
-    let running = running.map(|it| sink.deliver_in(&it.envelope, &it.ctx));
-    let answers = context.ended("the results", join_all(running)).await?;
+
+    // All at once, they could use up the sink's timeout on a busy machine.
+    let mut answers = Vec::new();
+    for wave in deliveries.chunks(10) {
+        let running = wave.iter().map(|it| sink.deliver_in(&it.envelope, &it.ctx));
+        answers.extend(context.ended("the results", join_all(running)).await?);
+    }
+
     let mut taken = Vec::new();
     for (delivery, answer) in deliveries.iter().zip(answers) {
         let step = format!("deliver {}", delivery.label);

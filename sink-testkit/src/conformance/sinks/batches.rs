@@ -48,6 +48,7 @@ pub(super) const CASES: &[Case] = &[
         a_failed_member_alone_is_sent_again,
         "retrying one entry of a batch resends only that entry, unchanged"
     )
+    .optional()
     .needs(&[Capability::Batching])
     .plays(Operation::Send, &[FaultKind::Entries, FaultKind::Requests]),
     case!(

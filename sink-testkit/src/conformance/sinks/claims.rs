@@ -26,6 +26,7 @@ pub(super) const CASES: &[Case] = &[
         "with a claim check, a message of exactly max_message_bytes stays inline; a message one \
          byte larger is sent by reference, and is not overtaken by a later message"
     )
+    .optional()
     .needs(&[Capability::MessageLimit]),
 ];
 

@@ -50,7 +50,8 @@ pub(super) const CASES: &[Case] = &[
     case!(
         refused_credentials_are_a_config_error,
         "wrong or unauthorized credentials are a configuration error, and are not shown or logged"
-    ),
+    )
+    .optional(),
     case!(
         missing_credentials_lose_no_message,
         "without credentials, a delivery fails within the timeout but not permanently; deliveries \
@@ -201,7 +202,7 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         return Err(Failure::not_applicable(reason));
     }
     let observer = Observer::new();
-    let _listening = observer.listen();
+    let _listening = observer.listen_for_leaks();
     for (step, options) in refused {
         let sink = honest.with_options(&options)?;
         let envelope = context.envelope();

@@ -15,11 +15,13 @@ pub(super) const CASES: &[Case] = &[
         check_passes_only_for_a_usable_destination,
         "`Sink::check` passes for an existing destination, and not for a missing destination or a \
          wrong secret"
-    ),
+    )
+    .optional(),
     case!(
         check_has_no_side_effects,
         "`Sink::check` stores no message and creates no destination"
-    ),
+    )
+    .optional(),
 ];
 
 const FEATURE: &str = "Sink::check";

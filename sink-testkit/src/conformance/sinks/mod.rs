@@ -12,6 +12,7 @@ mod health;
 mod helpers;
 pub(super) mod histories;
 mod lifetime;
+mod login;
 mod options;
 mod order;
 mod registry;
@@ -45,4 +46,5 @@ pub(super) const CASES: &[&[Case]] = &[
     registry::CASES,
     telemetry::CASES,
     secrets::CASES,
+    login::CASES,
 ];

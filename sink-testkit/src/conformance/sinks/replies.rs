@@ -257,7 +257,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         let step = format!("a foreign error of status {status}");
         // Ignore wire logs, because they legitimately contain the server's response.
         let observer = Observer::new().without_wire_logs(context.profile.wire_logs);
-        let listening = observer.listen();
+        let listening = observer.listen_for_leaks();
         sink.play(Fault::ForeignError(status, body.to_owned()))?;
         let envelope = context.envelope();
         let error = failed(&step, sink.deliver(&envelope).await)?;

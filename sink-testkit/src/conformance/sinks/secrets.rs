@@ -62,7 +62,7 @@ async fn diagnostics(
 ) -> Checked<Vec<(&'static str, String)>> {
     let observer = Observer::new().without_wire_logs(wire_logs);
     let _metrics = metrics::set_default_local_recorder(observer.metrics());
-    let _listening = observer.listen();
+    let _listening = observer.listen_for_leaks();
     let producer = context.producer().await?;
     let (sink, key) = (&producer.sink, context.built(&producer.options())?.key);
     let envelope = context
@@ -173,7 +173,7 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
     let observer = Observer::default();
     let seen = {
         let _metrics = metrics::set_default_local_recorder(observer.metrics());
-        let _listening = observer.listen();
+        let _listening = observer.listen_for_leaks();
         match context.build(&options) {
             Err(problems) => format!("{problems}\n{problems:?}"),
             Ok(BuiltSink { sink, key, .. }) => {

@@ -38,6 +38,7 @@ pub(super) const CASES: &[Case] = &[
         a_backlog_is_not_trimmed,
         "acknowledged messages remain stored while no consumer reads them"
     )
+    .optional()
     .needs(&[Capability::Durable]),
     case!(
         a_message_too_large_is_refused_alone,
@@ -108,14 +109,15 @@ async fn a_backlog_is_not_trimmed(context: &Context<'_>) -> Checked {
         return Err(Failure::not_applicable("Profile::backlog is 0"));
     }
     let sink = context.producer().await?;
-    // A timeout skips the case, because a slow, throttled or full destination does not break the
-    // rule.
+
+    // A slow, throttled or full destination does not break the rule, and neither does a busy machine.
     let limit = context.profile.patience() * 4 / 3;
-    let stored = timeout(limit, fill_and_read(context, &sink))
-        .await
-        .map_err(|_| {
-            Failure::not_applicable("the destination is too slow or too small for Profile::backlog")
-        })??;
+    let Ok(stored) = timeout(limit, fill_and_read(context, &sink)).await else {
+        context.unchecked("the destination is too slow or too small for Profile::backlog");
+        return Ok(());
+    };
+    let stored = stored?;
+
     context
         .history
         .borrow()

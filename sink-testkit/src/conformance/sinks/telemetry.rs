@@ -35,6 +35,7 @@ pub(super) const CASES: &[Case] = &[
         "thirty failures of one kind log at most three warnings, and a run without failures logs \
          no warning"
     )
+    .optional()
     .plays(Operation::Send, &[FaultKind::Row]),
     case!(
         a_broken_recorder_changes_no_answer,

@@ -38,11 +38,13 @@ pub(super) const CASES: &[Case] = &[
         "while the broker itself rejects writes, Ok still means stored and no error is permanent, \
          and the same sink delivers again afterwards"
     )
+    .optional()
     .needs(&[Capability::Durable]),
     case!(
         a_failover_needs_no_rebuild,
         "a failover loses no acknowledged message, and the same sink delivers again afterwards"
     )
+    .optional()
     .needs(&[Capability::Durable]),
 ];
 
