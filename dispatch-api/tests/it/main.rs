@@ -18,4 +18,6 @@ mod support;
 mod tenant_routes;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 mod wire_vectors;

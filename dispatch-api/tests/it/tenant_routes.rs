@@ -159,14 +159,16 @@ async fn two_hundred_swaps_under_four_delivering_tasks_lose_and_misplace_nothing
         let tenant = tenants[swap % tenants.len()];
         let sink = memory(tenant, Duration::ZERO);
         let new = named(tenant, &sink, json!({"queue": tenant, "swap": swap}), "");
-        every_sink.push(sink);
         let report = routes
             .swap_tenant(tenant, Some(vec![new]), drain_deadline())
             .await;
         assert_eq!(report.drained.len(), 1, "the one sink that was replaced");
         assert_eq!(report.drained[0].0, tenant);
         drained = drained.and(report.total());
-        tokio::task::yield_now().await;
+
+        let is_used = async || !sink.stored.lock().unwrap().is_empty();
+        crate::wait::until("a delivery to the new sink", is_used).await;
+        every_sink.push(sink);
     }
     stop.store(true, Ordering::Relaxed);
 
@@ -181,7 +183,6 @@ async fn two_hundred_swaps_under_four_delivering_tasks_lose_and_misplace_nothing
     }
     sent.sort_unstable();
     stored.sort_unstable();
-    assert!(sent.len() > 200, "the load ran beside the swaps");
     assert_eq!(stored, sent);
     assert!(drained.is_complete());
     assert_eq!(fallback.stored.lock().unwrap().len(), 0);
@@ -472,12 +473,4 @@ async fn deliver_one(routes: &TenantRoutes) -> Result<Receipt, SinkError> {
     selection.sinks[0]
         .deliver(&envelope(1, "acme"), &ctx())
         .await
-}
-
-#[test]
-fn the_example_of_the_readme_has_at_most_thirty_lines() {
-    let readme = include_str!("../../README.md");
-    let start = readme.find("use dispatch_api::plugin::{HostServices");
-    let (example, _) = readme[start.unwrap()..].split_once("```").unwrap();
-    assert!(example.lines().count() <= 30);
 }

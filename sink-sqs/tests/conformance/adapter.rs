@@ -10,6 +10,7 @@ use sink_testkit::conformance::{
 
 use crate::fixture::QueueFixture;
 use crate::profiles::{MODES, sink_profile, source_profile};
+use crate::test_size::sized;
 
 /// The sink mode for a fair queue: a standard queue with the tenant as the message group.
 const FAIR: &str = "fair-batched";
@@ -27,8 +28,14 @@ impl Adapter for InProcess {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        let of_sink = MODES.into_iter().chain([FAIR]).map(of_sink);
-        of_sink.chain(MODES.map(of_source)).collect()
+        let sinks = sized(
+            vec!["standard-batched", "fifo-batched"],
+            [&MODES[..], &[FAIR]].concat(),
+        );
+        let sources = sized(vec!["standard-single", "fifo-batched"], MODES.to_vec());
+
+        let sinks = sinks.into_iter().map(of_sink);
+        sinks.chain(sources.into_iter().map(of_source)).collect()
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
@@ -61,8 +68,7 @@ fn of_sink(mode: &str) -> Profile {
         profile.backlog = 0;
     }
     // This mode sends both batches and single requests, and has no deduplication to hide a resend.
-    let is_full_size = std::env::var("TEST_SIZE").is_ok_and(|size| size == "full");
-    if mode == "standard-batched" || (is_full_size && mode == "fifo-batched") {
+    if mode == "standard-batched" || sized(false, mode == "fifo-batched") {
         profile = profile.with_capabilities([Capability::Proxy]);
     }
     if mode == FAIR {

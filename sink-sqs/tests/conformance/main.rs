@@ -1,5 +1,5 @@
 //! Runs the sink and source conformance suites against an in-process SQS server, with standard and
-//! FIFO queues, and with and without batching.
+//! FIFO queues, and with and without batching. The small test size runs four of the nine modes.
 
 #![expect(
     clippy::panic,
@@ -12,11 +12,13 @@ mod profiles;
 mod queue;
 mod script;
 mod service;
+#[path = "../../../sink-testkit/tests/shared/size.rs"]
+mod test_size;
 
 use std::process::ExitCode;
 
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::InProcess, 531)
+    conformance::main(adapter::InProcess, test_size::sized(260, 593))
 }

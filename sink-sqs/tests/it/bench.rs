@@ -18,6 +18,9 @@ pub(crate) const FIFO_QUEUE: &str = "hooks.fifo";
 /// Longer than any of these tests takes to start its deliveries.
 pub(crate) const LINGER_MS: u64 = 500;
 
+/// Longer than a request takes on a busy machine.
+pub(crate) const TIMEOUT_MS: u64 = 50_000;
+
 pub(crate) type Delivered = Result<Receipt, SinkError>;
 
 pub(crate) struct Bench {
@@ -82,16 +85,10 @@ impl Bench {
 
     /// Starts batched deliveries in order, and returns their results.
     pub(crate) async fn deliver_all(&self, envelopes: Vec<Envelope>) -> Vec<Delivered> {
-        let mut started = Vec::new();
-        for envelope in envelopes {
-            started.push(self.start(envelope));
-            tokio::task::yield_now().await;
-        }
-        let mut answers = Vec::new();
-        for delivery in started {
-            answers.push(delivery.await.unwrap());
-        }
-        answers
+        // One poll starts them all, so that no timer can split their batches.
+        let ctx = attempt(1);
+        let all = envelopes.iter().map(|it| self.sink.deliver(it, &ctx));
+        futures_util::future::join_all(all).await
     }
 
     pub(crate) fn stored(&self) -> Vec<PeekedMessage> {
@@ -128,6 +125,7 @@ pub(crate) fn config(queue_url: &str) -> SinkOptions {
     SinkOptions {
         access_key_id: Some("test".to_owned()),
         secret_access_key: Some("test".to_owned()),
+        timeout_ms: Some(TIMEOUT_MS),
         ..SinkOptions::new(queue_url, "us-east-1")
     }
 }

@@ -14,7 +14,9 @@ use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::consuming::{Consuming, SECOND, receive, receive_one, until};
+use crate::clock::count_only_idle_time;
+use crate::consuming::{Consuming, SECOND, receive, receive_one};
+use crate::wait::until;
 
 const RECEIVE: Operation = Operation::ReceiveMessage;
 
@@ -114,7 +116,7 @@ async fn settlements_leave_at_once_until_eight_are_in_flight_and_a_full_batch_al
         holds.push(hold);
     }
     acks.extend(deliveries.into_iter().map(|it| tokio::spawn(it.ack())));
-    until("a full batch", || queue.stored().len() == 3).await;
+    until("a full batch", async || queue.stored().len() == 3).await;
     holds.into_iter().for_each(|hold| hold.release());
     for ack in acks {
         ack.await.unwrap().unwrap();
@@ -124,10 +126,11 @@ async fn settlements_leave_at_once_until_eight_are_in_flight_and_a_full_batch_al
 
 #[tokio::test]
 async fn a_backlog_is_received_and_deleted_in_full_batches() {
+    count_only_idle_time();
     let queue = filled(200).await;
     let handler = |_: Received| async { Settlement::Ack };
     let (stop, running) = start(batched(&queue).await, 50, handler);
-    until("an empty queue", || queue.stored().is_empty()).await;
+    until("an empty queue", async || queue.stored().is_empty()).await;
     stop.by(Instant::now() + 30 * SECOND);
     assert_eq!(running.await.unwrap().acked, 200);
     assert_eq!(deletes(&queue), [10; 20]);
@@ -141,6 +144,7 @@ async fn a_backlog_is_received_and_deleted_in_full_batches() {
 
 #[tokio::test]
 async fn a_stop_with_a_short_deadline_costs_a_message_one_attempt() {
+    count_only_idle_time();
     for (is_fifo, retries) in [(false, false), (false, true), (true, false), (true, true)] {
         let queue = match is_fifo {
             true => Consuming::fifo().await,
@@ -160,7 +164,7 @@ async fn a_stop_with_a_short_deadline_costs_a_message_one_attempt() {
                 Settlement::Retry
             }
         });
-        until("the next poll", || queue.count(RECEIVE) == 2).await;
+        until("the next poll", async || queue.count(RECEIVE) == 2).await;
         stop.by(Instant::now() + Duration::from_millis(100));
         if retries {
             fails.by(Instant::now());

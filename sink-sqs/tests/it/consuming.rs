@@ -11,7 +11,10 @@ use dispatch_api::plugin::HostServices;
 use serde_json::{Value, json};
 use sink_sqs::{QueueOptions, SqsQueue};
 use sink_testkit::sqs::{Operation, PeekedMessage, SqsServer, Visibility};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+
+use crate::bench::TIMEOUT_MS;
+use crate::wait::HANG_TIMEOUT;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
@@ -145,6 +148,7 @@ pub(crate) fn options(queue: &str) -> QueueOptions {
         access_key_id: Some("test".to_owned()),
         secret_access_key: Some("test".to_owned()),
         wait_ms: Some(0),
+        timeout_ms: Some(TIMEOUT_MS),
         ..QueueOptions::new(queue, "us-east-1")
     }
 }
@@ -163,7 +167,7 @@ pub(crate) async fn receive(
     max: usize,
 ) -> Vec<Box<dyn Delivery>> {
     let max = NonZeroUsize::new(max).unwrap();
-    let receiving = timeout(30 * SECOND, subscription.receive(max));
+    let receiving = timeout(HANG_TIMEOUT, subscription.receive(max));
     receiving.await.unwrap().unwrap()
 }
 
@@ -171,24 +175,4 @@ pub(crate) async fn receive_one(subscription: &Arc<dyn Subscription>) -> Box<dyn
     let mut deliveries = receive(subscription, 1).await;
     assert_eq!(deliveries.len(), 1);
     deliveries.remove(0)
-}
-
-/// Polls until the condition holds. Panics after about ten seconds.
-pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    for _ in 0..2_000 {
-        if is_so() {
-            return;
-        }
-        sleep(Duration::from_millis(5)).await;
-    }
-    panic!("never: {what}");
-}
-
-/// Lets a thread-local recorder see a subscription's polls, which stay on a runtime whose clock has
-/// been paused.
-pub(crate) fn keep_polls_on_this_thread() {
-    tokio::time::pause();
-    // The clock now lags by the time that this takes.
-    std::thread::park_timeout(Duration::from_millis(20));
-    tokio::time::resume();
 }

@@ -13,7 +13,8 @@ use sink_testkit::sqs::{
     Answer, Credentials, ErrorCode, Fault, Operation, SqsServer, wrong_body_digest,
 };
 
-use crate::consuming::{SECOND, keep_polls_on_this_thread, open};
+use crate::clock::count_only_idle_time;
+use crate::consuming::{SECOND, open};
 
 const SECRET: &str = "canarySecretKey";
 const TOKEN: &str = "canarySessionToken";
@@ -42,7 +43,8 @@ async fn failed_receive(subscription: &Arc<dyn Subscription>) -> String {
 
 #[tokio::test]
 async fn nothing_that_is_told_while_consuming_shows_a_credential_or_a_payload() {
-    keep_polls_on_this_thread();
+    // On this clock, the polls stay on the thread that is observed.
+    count_only_idle_time();
     let observer = Observer::new().without_wire_logs(&["hyper", "h2", "reqwest", "rustls"]);
     let _recording = metrics::set_default_local_recorder(observer.metrics());
     let _listening = observer.listen();

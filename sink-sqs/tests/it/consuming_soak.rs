@@ -15,6 +15,7 @@ use sink_testkit::sqs::{Answer, EntryFault, ErrorCode, Fault, Operation, wrong_b
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::consuming::{Consuming, SECOND};
+use crate::test_size::sized;
 
 /// One message in `POISON` fails every time it is handled.
 const POISON: usize = 500;
@@ -116,7 +117,8 @@ async fn soak(queue: Consuming, messages: usize, gathers: bool, seed: u64) {
                     0 => sleep(3 * SECOND).await,
                     1..30 => return Settlement::Retry,
                     30..50 => return Settlement::RetryAfter(SECOND),
-                    50..60 => unreachable!("a handler that panics"),
+                    // This panic prints no backtrace, which would take longer than the test.
+                    50..60 => std::panic::resume_unwind(Box::new(())),
                     _ => {}
                 }
                 Settlement::Ack
@@ -171,7 +173,8 @@ async fn soak(queue: Consuming, messages: usize, gathers: bool, seed: u64) {
 
 fn messages() -> usize {
     let set = std::env::var("SOAK_MESSAGES").ok();
-    set.and_then(|text| text.parse().ok()).unwrap_or(1_000)
+    set.and_then(|text| text.parse().ok())
+        .unwrap_or(sized(300, 1_000))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

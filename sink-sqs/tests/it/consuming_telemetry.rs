@@ -5,12 +5,15 @@ use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use sink_testkit::sqs::{Answer, EntryFault, ErrorCode, Fault, Operation, wrong_body_digest};
 use std::num::NonZeroUsize;
 
-use crate::consuming::{Consuming, SECOND, keep_polls_on_this_thread, receive, receive_one, until};
+use crate::clock::count_only_idle_time;
+use crate::consuming::{Consuming, SECOND, receive, receive_one};
 use crate::telemetry::{samples, seen};
+use crate::wait::until;
 
 #[tokio::test]
 async fn a_subscription_tells_what_it_receives_extends_settles_and_loses() {
-    keep_polls_on_this_thread();
+    // On this clock, the polls stay on the thread that is observed.
+    count_only_idle_time();
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _recording = metrics::set_default_local_recorder(&recorder);
@@ -28,7 +31,7 @@ async fn a_subscription_tells_what_it_receives_extends_settles_and_loses() {
         }),
     );
     let mut deliveries = receive(&subscription, 3).await;
-    until("one is lost", || {
+    until("one is lost", async || {
         deliveries.iter().any(|d| d.received().lease().is_lost())
     })
     .await;
@@ -119,7 +122,8 @@ async fn a_subscription_tells_what_it_receives_extends_settles_and_loses() {
 
 #[tokio::test]
 async fn a_held_message_counts_until_it_is_settled() {
-    keep_polls_on_this_thread();
+    // On this clock, the polls stay on the thread that is observed.
+    count_only_idle_time();
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     let _recording = metrics::set_default_local_recorder(&recorder);

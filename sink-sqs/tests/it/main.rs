@@ -8,6 +8,8 @@
 
 mod batching;
 mod bench;
+#[path = "../../../sink-testkit/tests/shared/clock.rs"]
+mod clock;
 mod compat;
 mod consumer;
 mod consuming;
@@ -42,3 +44,5 @@ mod tls;
 mod transport;
 #[cfg(feature = "default-chain")]
 mod trust;
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;

@@ -8,7 +8,9 @@ use serde_json::json;
 use sink_testkit::sqs::{Answer, Fault, Operation, wrong_attributes_digest, wrong_body_digest};
 use tokio::time::{Instant, timeout};
 
-use crate::consuming::{Consuming, SECOND, receive, receive_one, until};
+use crate::clock::count_only_idle_time;
+use crate::consuming::{Consuming, SECOND, receive, receive_one};
+use crate::wait::until;
 
 const RECEIVE: Operation = Operation::ReceiveMessage;
 
@@ -34,6 +36,7 @@ async fn a_receive_asks_for_no_more_than_the_service_gives() {
 
 #[tokio::test]
 async fn ten_messages_that_are_together_longer_than_one_may_be_are_received() {
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     let body = "\u{1F4E6}".repeat(65_000);
     for _ in 0..10 {
@@ -152,6 +155,7 @@ async fn digests_and_counts_that_an_emulator_leaves_out_are_not_missed() {
 
 #[tokio::test]
 async fn a_receive_has_its_waiting_time_beside_the_limit_of_other_requests() {
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     let subscription = queue
         .open_as(|options| {
@@ -193,6 +197,7 @@ async fn a_fifo_receive_whose_reply_is_lost_is_asked_for_again_and_loses_no_time
 
 #[tokio::test]
 async fn closing_releases_the_messages_of_a_cancelled_receive() {
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     let subscription = queue
         .open_as(|options| options.wait_ms = Some(20_000))
@@ -203,7 +208,7 @@ async fn closing_releases_the_messages_of_a_cancelled_receive() {
     );
     assert!(abandoned.await.is_err());
     queue.send("hook").await;
-    until("it is received", || queue.only().receive_count == 1).await;
+    until("it is received", async || queue.only().receive_count == 1).await;
     subscription.close().await;
     assert!(queue.is_visible());
     assert_eq!(queue.changes(), [0]);

@@ -4,6 +4,7 @@ use dispatch_api::{Outcome, Sink as _};
 use sink_testkit::sqs::{Fault, Operation};
 
 use crate::bench::{Bench, FIFO_QUEUE, QUEUE, codes, ctx, names, numbered, parts, ten};
+use crate::clock::count_only_idle_time;
 
 /// Each queue, with the expected number of copies of a message after one lost response.
 const COPIES: [(&str, usize); 2] = [(QUEUE, 2), (FIFO_QUEUE, 1)];
@@ -55,6 +56,7 @@ async fn a_batch_on_a_connection_that_served_before_and_is_reset_goes_again_as_i
 
 #[tokio::test]
 async fn a_connection_that_fell_silent_is_not_used_again() {
+    count_only_idle_time();
     let bench = Bench::with(QUEUE, |options| options.timeout_ms = Some(200)).await;
     bench.deliver().await.unwrap();
     bench.server.fault(Operation::SendMessage, Fault::silence());

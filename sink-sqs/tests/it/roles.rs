@@ -16,12 +16,14 @@ use http::StatusCode;
 use serde_json::json;
 use sink_sqs::{HostIdentity, HttpOptions, SinkOptions, SqsSink};
 use sink_testkit::sqs::{Answer, Fault, Operation};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::bench::{FIFO_QUEUE, hooks, names, numbered, sink_of};
+use crate::clock::count_only_idle_time;
 use crate::credentials::{ROLE, alone, deliver, role};
 use crate::raw::{RawServer, Then};
 use crate::sources::{SECRET, World};
+use crate::wait::until;
 
 fn role_named(world: &World, name: &str) -> SinkOptions {
     role(world, |_, role| {
@@ -251,6 +253,7 @@ async fn waiting_behind_hanging_roles_uses_no_attempt_and_keeps_the_order() {
     let Some((world, _)) = alone().await else {
         return;
     };
+    count_only_idle_time();
     let queue_url = world
         .server
         .create_queue(FIFO_QUEUE, [("FifoQueue", "true")])
@@ -288,14 +291,9 @@ async fn waiting_behind_hanging_roles_uses_no_attempt_and_keeps_the_order() {
     timeout(Duration::from_millis(100), started)
         .await
         .unwrap_err();
-    let emptied = async {
-        while !outbox.is_empty() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
     tokio::select! {
         _ = dispatcher.run(Stop::new()) => {}
-        emptied = timeout(Duration::from_secs(60), emptied) => emptied.unwrap(),
+        () = until("an empty outbox", async || outbox.is_empty()) => {}
     }
     assert_eq!(
         hooks(&world.server.messages(FIFO_QUEUE).unwrap()),

@@ -16,6 +16,7 @@ use sink_testkit::doubles::MemoryClaimCheck;
 use sink_testkit::sqs::{EntryFault, Fault, Operation, PeekedMessage, SqsServer};
 
 use crate::bench::{FIFO_QUEUE, QUEUE, config, ctx, hooks, names};
+use crate::test_size::sized;
 
 async fn server() -> SqsServer {
     let server = SqsServer::start().await.unwrap();
@@ -27,7 +28,6 @@ async fn server() -> SqsServer {
 
 fn sink(server: &SqsServer, queue: &str, change: impl FnOnce(&mut SinkOptions)) -> SqsSink {
     let mut options = config("");
-    options.timeout_ms = Some(60_000);
     change(&mut options);
     SqsSink::for_queue_with(server.queue_url(queue), options, &HostServices::new()).unwrap()
 }
@@ -46,9 +46,10 @@ fn with_attributes(count: usize) -> Outgoing {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
-    let burst = std::env::var("SINK_SQS_BURST_MESSAGES").map_or(5_000, |it| it.parse().unwrap());
+    let burst = std::env::var("SINK_SQS_BURST_MESSAGES")
+        .map_or(sized(2_000, 5_000), |it| it.parse().unwrap());
     // With the limit on bytes, the sink rejects most sends at first.
-    for (count, queue_max) in [(burst, None), (2_000, Some(20_000))] {
+    for (count, queue_max) in [(burst, None), (sized(400, 2_000), Some(20_000))] {
         let server = server().await;
         let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
             (it.max_message_bytes, it.batch_queue_max_bytes) = (queue_max, queue_max);

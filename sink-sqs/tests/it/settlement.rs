@@ -7,6 +7,7 @@ use sink_testkit::conformance::Observer;
 use sink_testkit::sqs::{Answer, EntryFault, ErrorCode, Fault, Operation};
 use tokio::time::{sleep, timeout};
 
+use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, receive, receive_one};
 
 const CHANGE: Operation = Operation::ChangeMessageVisibility;
@@ -242,6 +243,7 @@ async fn a_gathered_call_that_fails_as_a_whole_fails_each_of_its_settlements() {
 
 #[tokio::test]
 async fn a_lone_gathered_settlement_does_not_wait_long() {
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     let delivery = gathered(&queue).await.remove(0);
     timeout(SECOND, delivery.ack()).await.unwrap().unwrap();
@@ -250,6 +252,7 @@ async fn a_lone_gathered_settlement_does_not_wait_long() {
 
 #[tokio::test]
 async fn a_part_of_an_extension_that_fails_is_lost_and_what_was_handled_is_deleted_all_the_same() {
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     for number in 0..10 {
         queue.send(&number.to_string()).await;

@@ -9,6 +9,7 @@ use sink_sqs::SqsSink;
 use sink_testkit::sqs::{DateHeader, Fault, Operation, SqsServer};
 
 use crate::bench::{Bench, QUEUE, config, ctx, envelope, parts, sink_of};
+use crate::clock::count_only_idle_time;
 use crate::raw::{RawServer, Then, answer};
 
 /// A larger skew than SQS tolerates.
@@ -95,6 +96,7 @@ async fn an_expired_signature_without_a_measure_is_transient() {
 
 #[tokio::test]
 async fn the_second_attempt_has_the_deadline_of_the_first() {
+    count_only_idle_time();
     let (server, sink) = behind(OFF).await;
     server.fault(Operation::SendMessage, Fault::silence().always());
     let started = tokio::time::Instant::now();

@@ -19,6 +19,7 @@ use sink_testkit::sqs::{
 use tokio::task::JoinSet;
 
 use crate::bench::{FIFO_QUEUE, QUEUE, config, sink_of};
+use crate::clock::count_only_idle_time;
 
 /// Returns the number of messages per queue.
 fn messages() -> u64 {
@@ -168,6 +169,7 @@ fn envelope(number: u64) -> Envelope {
 }
 
 async fn soak(queue: &'static str, seed: u64) -> (SqsServer, Vec<Told>, Failures) {
+    count_only_idle_time();
     let server = SqsServer::start().await.unwrap();
     let fifo = queue.ends_with(".fifo").then_some(("FifoQueue", "true"));
     let queue_url = server.create_queue(queue, fifo).await.unwrap();

@@ -8,10 +8,12 @@ use sink_sqs::{HttpOptions, SinkOptions};
 use sink_testkit::sqs::Fault;
 
 use crate::bench::{Bench, QUEUE, config, ctx, envelope, parts, run_again, sink};
+use crate::clock::count_only_idle_time;
 use crate::raw::{RawServer, Then, answer};
 
 #[tokio::test]
 async fn an_answer_that_ends_too_soon_or_never_or_is_not_http_leaves_the_outcome_unknown() {
+    count_only_idle_time();
     let half = b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{\"MessageId\"";
     for (then, code) in [
         (Then::Answer(half.to_vec()), "ConnectionLost"),

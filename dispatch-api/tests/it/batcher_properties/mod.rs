@@ -294,7 +294,7 @@ fn check_result(world: &World, entry: &Entry, result: &Answer) -> Result<(), Str
 #[test]
 fn random_cases_keep_every_promise() {
     let mut events = Events::new();
-    let cases = sized(1_000, 10_000);
+    let cases = sized(300, 10_000);
     for seed in 0..cases {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

@@ -53,7 +53,7 @@ struct Outcome {
 
 /// Each 42 consecutive seeds cover every combination of queue, concurrency and retry.
 fn cases() -> impl Iterator<Item = Case> {
-    let seeds = std::env::var("BREAKER_SEEDS").map_or(0..sized(7, 21), |range| {
+    let seeds = std::env::var("BREAKER_SEEDS").map_or(sized(1..3, 0..21), |range| {
         let (start, end) = range.split_once("..").unwrap();
         start.parse().unwrap()..end.parse().unwrap()
     });

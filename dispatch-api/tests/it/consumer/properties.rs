@@ -172,7 +172,7 @@ impl Delivery for BrokerDelivery {
 #[tokio::test(start_paused = true)]
 async fn random_runs_settle_every_delivery_once_and_preserve_order() {
     let mut openings = 0;
-    for seed in 0..sized(40, 200) {
+    for seed in 0..sized(10, 200) {
         let mut random = fastrand::Rng::with_seed(seed);
         let broker = Broker::new(seed, random.usize(1..12));
         let outage_start = Instant::now() + Duration::from_millis(random.u64(..10_000));
@@ -208,7 +208,8 @@ async fn random_runs_settle_every_delivery_once_and_preserve_order() {
                         0 => Settlement::Retry,
                         1 => Settlement::RetryAfter(Duration::from_millis(100)),
                         2 => Settlement::Drop,
-                        3 => unreachable!("a handler that panics"),
+                        // This panic prints no backtrace, which would take longer than the test.
+                        3 => std::panic::resume_unwind(Box::new(())),
                         _ => Settlement::Ack,
                     }
                 }

@@ -15,6 +15,7 @@ use crate::support::{
     Running, SECOND, Scripted, SinkResult, access_denied, built, busy, hook, named, outbox,
     settings, start, stored, table,
 };
+use crate::test_size::{first_or_all, sized};
 
 const MILLI: Duration = Duration::from_millis(1);
 
@@ -135,8 +136,8 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
         (Ordering::PerKey, 5, 60),
     ];
     // `throttles` out of every two responses are throttles without a delay.
-    for throttles in 0..=2 {
-        for (ordering, hooks, minutes) in loads {
+    for throttles in sized(1..=1, 0..=2) {
+        for (ordering, hooks, minutes) in first_or_all(1, loads) {
             let responses = AtomicU32::new(0);
             let sink = Scripted::self_limited(ordering, move |_| {
                 match responses.fetch_add(1, Relaxed) % 2 < throttles {
@@ -166,11 +167,14 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
 #[tokio::test(start_paused = true)]
 async fn the_instances_of_a_template_count_the_errors_of_a_revoked_key_together() {
     let with_grace = || access_denied().map_err(SinkError::with_grace_period);
-    for (first, later, dead) in [
-        (access_denied(), access_denied(), 4),
-        (busy(), access_denied(), 4),
-        (with_grace(), with_grace(), 0),
-    ] {
+    for (first, later, dead) in first_or_all(
+        1,
+        [
+            (access_denied(), access_denied(), 4),
+            (busy(), access_denied(), 4),
+            (with_grace(), with_grace(), 0),
+        ],
+    ) {
         let sink = Scripted::new(move |call| match (call.at.as_secs(), call.attempt) {
             (..600, 1) => (MILLI, first.clone()),
             (..600, _) => (MILLI, later.clone()),
@@ -453,7 +457,7 @@ async fn after_an_outage_only_the_probes_overtake_the_backlog() {
 async fn a_tenant_that_recovers_does_not_wait_for_a_round_of_those_that_still_hang() {
     const TIMEOUT: Duration = Duration::from_secs(15);
     const ONSET: Duration = Duration::from_secs(300);
-    for outage in [20 * SECOND, 100 * SECOND] {
+    for outage in first_or_all(1, [20 * SECOND, 100 * SECOND]) {
         let sink = Scripted::new(move |call| match call.number {
             ..100 => (TIMEOUT, busy()),
             100..102 if call.at < ONSET + outage => (TIMEOUT, busy()),

@@ -18,6 +18,7 @@ use crate::support::{
     NEVER, SECOND, Scripted, access_denied, busy, hook, named, outbox, services, settings, start,
     start_with, stored, table,
 };
+use crate::test_size::first_or_all;
 
 const MILLI: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -173,7 +174,7 @@ async fn an_attempt_that_gets_no_response_times_out() {
 #[tokio::test(start_paused = true)]
 async fn a_tenant_with_quick_errors_does_not_wait_for_the_claims_of_slow_tenants() {
     const SLOW: Duration = Duration::from_secs(5);
-    for (tenants, body_bytes) in [(60, 1_000_000), (300, 2)] {
+    for (tenants, body_bytes) in first_or_all(1, [(60, 1_000_000), (300, 2)]) {
         let sink = Scripted::new(|call| match (call.number, call.attempt) {
             (0, ..=3) => (MILLI, busy()),
             (..100, _) => (MILLI, stored()),

@@ -18,7 +18,7 @@ use crate::support::{
     Running, SECOND, Scripted, SinkResult, built_from, busy, hook, named, outbox, settings, start,
     stored, table,
 };
-use crate::test_size::sized;
+use crate::test_size::{first_or_all, sized};
 
 const MILLI: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -203,7 +203,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
         (Server::new(40, 200), true, 3, 16),
     ] {
         let requests_per_second = server.workers as f64 / server.latency.as_secs_f64();
-        if requests_per_second > sized(100.0, f64::INFINITY) {
+        if requests_per_second > sized(10.0, f64::INFINITY) {
             continue;
         }
         let (running, responses) = run_backlog(server, batches, seconds).await;
@@ -243,7 +243,7 @@ async fn rejections_lower_an_adaptive_limit() {
         (busy, 40, false),
         (busy, 12, true),
     ];
-    for (rejection, workers, batches) in cases {
+    for (rejection, workers, batches) in first_or_all(2, cases) {
         let server = Server {
             rejection: Some(rejection),
             ..Server::new(workers, 100)
@@ -261,7 +261,7 @@ async fn rejections_lower_an_adaptive_limit() {
 #[tokio::test(start_paused = true)]
 async fn random_errors_do_not_hold_an_adaptive_limit_down() {
     // At the default concurrency limit, this backlog would take 75 seconds.
-    for (percent, seconds) in [(4, 10), (12, 100), (20, 100), (35, 130)] {
+    for (percent, seconds) in first_or_all(1, [(4, 10), (12, 100), (20, 100), (35, 130)]) {
         let rng = Mutex::new(Rng::with_seed(1));
         let sink = Scripted::new(move |call| {
             match call.attempt == 1 && rng.lock().unwrap().u32(..100) < percent {

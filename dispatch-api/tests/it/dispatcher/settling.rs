@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::support::{
     SECOND, Scripted, access_denied, hook, named, settings, start, stored, table,
 };
+use crate::test_size::sized;
 
 const INTERVAL: Duration = Duration::from_secs(100);
 
@@ -83,6 +84,7 @@ async fn only_the_settlement_of_successes_is_deferred_and_no_delivery_is_delayed
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
+    let hooks = sized(600, 3_000);
     for (deliveries, bytes, tenants) in [
         (1, 1 << 30, 1),
         (64, 1 << 30, 1),
@@ -95,7 +97,7 @@ async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
         settings.max_inflight = usize::try_into(deliveries).unwrap();
         settings.max_inflight_bytes = usize::try_into(bytes).unwrap();
         let backlog = MemoryOutbox::new();
-        for number in 0..3_000 {
+        for number in 0..hooks {
             backlog.push(&hook(number, &format!("t{}", number % tenants)), ["main"]);
         }
         let sink = Scripted::self_limited(Ordering::None, |call| {
@@ -104,8 +106,8 @@ async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
         let _running = start(batching(backlog), settings, table([named("main", &sink)]));
         sleep(INTERVAL / 2).await;
         assert_eq!(
-            sink.calls().len(),
-            3_000,
+            sink.calls().len() as u64,
+            hooks,
             "{deliveries}, {bytes}, {tenants}"
         );
     }

@@ -14,6 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::fake::{FakeServer, NONCE};
 use crate::support::server::NatsServer;
 use crate::support::{ctx, envelope, envelope_of, parts, sink, sink_in, soon};
+use crate::wait::eventually;
 
 #[tokio::test]
 async fn the_next_server_of_the_list_is_tried_when_one_is_down() {
@@ -30,7 +31,7 @@ async fn a_timed_out_message_is_not_sent_by_a_later_connection() {
     let server = FakeServer::start(None).await;
     let sink = Arc::new(sink(
         &server.address(),
-        &json!({"timeout_ms": 500, "inline_max_bytes": 500_000}),
+        &json!({"inline_max_bytes": 500_000}),
     ));
     sink.deliver(&envelope(), &ctx()).await.unwrap();
     server.stall(true);
@@ -43,14 +44,21 @@ async fn a_timed_out_message_is_not_sent_by_a_later_connection() {
             sink.deliver(&envelope, &ctx()).await.unwrap_err()
         });
     }
-    for error in soon(running.join_all()).await {
-        assert_eq!(parts(&error), ("transient", Outcome::Unknown, "Timeout"));
+    // The first timeout closes the silent connection, which fails the remaining deliveries.
+    let errors = soon(running.join_all()).await;
+    assert!(errors.iter().any(|error| error.code() == "Timeout"));
+    for error in errors {
+        let is_unknown = matches!(
+            parts(&error),
+            ("transient", Outcome::Unknown, "Timeout" | "ConnectionLost")
+        );
+        assert!(is_unknown, "{error}");
     }
     server.close_all();
     server.stall(false);
     let last = envelope();
     // The sink may notice the lost connection only now, so retry.
-    soon(async { while sink.deliver(&last, &ctx()).await.is_err() {} }).await;
+    eventually(async || sink.deliver(&last, &ctx()).await).await;
     let published = server.published().into_iter();
     let of_later_connections = published.filter(|(connection, _)| *connection > 0);
     let mut ids: Vec<_> = of_later_connections.map(|(_, id)| id).collect();
@@ -85,7 +93,7 @@ async fn a_credentials_file_is_read_for_every_connection_and_signs_the_challenge
     write("second.jwt");
     assert_ne!(sink_key(), before, "a host that reloads makes a new sink");
     server.close_all();
-    soon(async { while sink.deliver(&envelope(), &ctx()).await.is_err() {} }).await;
+    eventually(async || sink.deliver(&envelope(), &ctx()).await).await;
     let connects = server.connects();
     assert_eq!(connects[0]["jwt"], "first.jwt");
     assert_eq!(connects.last().unwrap()["jwt"], "second.jwt");
@@ -112,7 +120,7 @@ async fn sinks_of_one_host_with_the_same_servers_share_a_connection() {
 async fn an_error_of_the_server_about_another_subject_changes_nothing() {
     let denial = "Permissions Violation for Publish to \"hooks.globex\"";
     let server = FakeServer::start(Some(denial)).await;
-    let sink = sink(&server.address(), &json!({"timeout_ms": 200}));
+    let sink = sink(&server.address(), &json!({}));
     let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
     assert_eq!(parts(&error), ("transient", Outcome::Unknown, "Timeout"));
     sink.deliver(&envelope(), &ctx()).await.unwrap();

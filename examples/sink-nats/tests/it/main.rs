@@ -19,6 +19,8 @@ mod plugin;
 mod refusals;
 mod support;
 mod tls;
+#[path = "../../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 #[path = "../live/wire.rs"]
 #[allow(dead_code, reason = "the conformance suites use more of it")]
 mod wire;

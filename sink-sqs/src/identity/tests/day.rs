@@ -26,7 +26,8 @@ const RETENTION: Duration = Duration::from_secs(2 * 3_600);
 
 #[tokio::test(start_paused = true)]
 async fn over_a_day_refreshes_are_spread_out_and_outages_delay_no_healthy_role() {
-    let seeds = std::env::var("ROLE_SEEDS").unwrap_or_else(|_| "0..2".to_owned());
+    let seeds =
+        std::env::var("ROLE_SEEDS").unwrap_or_else(|_| test_size::sized("0..1", "0..2").to_owned());
     let (start, end) = seeds.split_once("..").unwrap();
     for seed in start.parse::<u64>().unwrap()..end.parse().unwrap() {
         println!("seed {seed}");

@@ -233,6 +233,7 @@ fn messages_of_a_runtime_that_ended_do_not_stop_those_of_another() {
     let runtime = || {
         runtime::Builder::new_current_thread()
             .enable_time()
+            .start_paused(true)
             .build()
             .unwrap()
     };

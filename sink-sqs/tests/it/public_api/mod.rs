@@ -50,7 +50,7 @@ fn count(event: &'static str) {
 
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("API_SEEDS") else {
-        return 0..sized(12, 40);
+        return 0..sized(4, 40);
     };
     let number = |text: &str| text.parse().expect("API_SEEDS is `17` or `0..100`");
     match text.split_once("..") {

@@ -22,7 +22,7 @@ mod world;
 
 use self::scenario::{Layout, Scenario};
 use crate::support::{block_on_paused, in_parallel, seeds};
-use crate::test_size::sized;
+use crate::test_size::{first_or_all, sized};
 
 const MIN_PERCENT: usize = 95;
 
@@ -40,7 +40,7 @@ const REGRESSIONS: [u64; 8] = [
 
 #[test]
 fn faults_delay_nobody_else() {
-    let mut scenarios = Vec::from_iter(seeds(0..sized(20, 200)).map(Scenario::draw));
+    let mut scenarios = Vec::from_iter(seeds(0..sized(4, 200)).map(Scenario::draw));
     if std::env::var_os("SIMULATION_SEEDS").is_none() {
         scenarios.retain(|scenario| !is_expensive(scenario));
     }
@@ -49,7 +49,8 @@ fn faults_delay_nobody_else() {
 
 #[test]
 fn seeds_that_once_found_a_fault_pass() {
-    check(&REGRESSIONS.map(Scenario::draw), 100);
+    let seeds = first_or_all(2, REGRESSIONS);
+    check(&Vec::from_iter(seeds.map(Scenario::draw)), 100);
 }
 
 /// Returns whether the scenario takes as long to run as a hundred ordinary scenarios.

@@ -25,7 +25,7 @@ use crate::support::{self, block_on_paused, in_parallel};
 use crate::test_size::sized;
 
 fn seeds() -> Range<u64> {
-    support::seeds(0..sized(30, 300))
+    support::seeds(0..sized(10, 300))
 }
 
 fn simulate(scenario: &Scenario) -> Trace {
