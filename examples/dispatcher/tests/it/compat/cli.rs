@@ -19,7 +19,7 @@ fn parse(line: &str) -> String {
 
 /// Each line is a command line, optionally followed by ` | ` and the defaults of its flags.
 fn recorded_flags() -> String {
-    read("a0f732a/flags.txt") + &read("ce319c1/flags.txt")
+    read("a0f732a/flags.txt") + &read("ce319c1/flags.txt") + &read("6be5f35e/flags.txt")
 }
 
 #[test]
@@ -77,10 +77,17 @@ async fn the_recorded_flags_are_accepted_and_keep_their_defaults() {
 
 #[test]
 fn a_program_that_parses_cli_itself_has_every_command() {
+    // Only the dispatcher's own parser accepts `sources` for `source`.
+    let is_alias = |line: &str| {
+        ["sources create", "sources show", "sources delete"]
+            .iter()
+            .any(|alias| line.starts_with(alias))
+    };
+
     // Its `resend` stays as it was released, which the next test checks.
     for line in recorded_flags()
         .lines()
-        .filter(|line| !line.starts_with("resend"))
+        .filter(|line| !line.starts_with("resend") && !is_alias(line))
     {
         let words = line.split(' ').take_while(|word| *word != "|");
         let parsed = Cli::try_parse_from(["dispatcher"].into_iter().chain(words).chain(["-h"]));
@@ -130,6 +137,7 @@ async fn configurations_stay_valid() {
         "ce319c1/configs/every-key.toml",
         "ce319c1/configs/notify.toml",
         "2b231882/configs/every-key.toml",
+        "6be5f35e/configs/every-key.toml",
     ] {
         let workplace = Workplace::new(&read(name));
         workplace.write("certificate.pem", &identity.cert.pem());
