@@ -1,5 +1,8 @@
 //! The service against the in-process SQS server, and its retries against a recording sink.
 
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
+
 use dispatch_api::{Outcome, SinkError};
 use serde_json::json;
 use sink_testkit::doubles::RecordingSink;
@@ -7,6 +10,7 @@ use sink_testkit::sqs::{Operation, SqsServer};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use self::wait::{HANG_TIMEOUT, until};
 use super::*;
 
 struct Service {
@@ -25,6 +29,7 @@ impl Service {
         }
         let config = include_str!("../host.toml")
             .replace("http://127.0.0.1:9324", &sqs.endpoint())
+            .replace("region =", "timeout_ms = 30000\nregion =")
             .replace("max_attempts = 5", "max_attempts = 2");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stop = Stop::new();
@@ -78,11 +83,7 @@ async fn the_consumer_deletes_hooks_and_dead_letters_other_messages() {
         .await
         .unwrap();
     assert_eq!(service.post("acme").await, 204);
-    let began = Instant::now();
-    while service.len("shared") > 0 {
-        assert!(began.elapsed() < DRAIN_TIMEOUT, "the queue is not consumed");
-        sleep(Duration::from_millis(20)).await;
-    }
+    until("the queue is consumed", async || service.len("shared") == 0).await;
     let dead = service.sqs.messages("dead").unwrap();
     assert_eq!(Vec::from_iter(dead.iter().map(|it| &*it.body)), ["foreign"]);
 }
@@ -94,7 +95,7 @@ async fn a_stop_finishes_the_request_in_flight() {
     let hold = service.sqs.hold(Operation::SendMessageBatch);
     let stopping = async {
         hold.arrived().await;
-        service.stop.by(Instant::now() + DRAIN_TIMEOUT);
+        service.stop.by(Instant::now() + HANG_TIMEOUT);
         sleep(Duration::from_millis(100)).await;
         assert!(!service.task.is_finished());
         hold.release();

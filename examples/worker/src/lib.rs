@@ -24,6 +24,9 @@ mod queue;
 mod report;
 mod shutdown;
 mod telemetry;
+#[cfg(test)]
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 // Linking a plugin registers its queue source.
 #[cfg(feature = "kafka")]

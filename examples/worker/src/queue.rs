@@ -111,14 +111,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_away_is_waited_for_as_long_as_patience_lasts() {
-        // Nothing listens there.
-        let text = "source = { kind = \"sqs\", queue = \"http://127.0.0.1:1/000000000000/hooks\", \
+        // The port is reserved, and nothing listens there.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let text = "source = { kind = \"sqs\", queue = \"http://ADDRESS/000000000000/hooks\", \
                     region = \"us-east-1\", access_key_id = \"t\", secret_access_key = \"t\" }\n\
                     handler = { kind = \"print\" }";
         let config = Config::parse(
-            text,
+            &text.replace("ADDRESS", &socket.local_addr().unwrap().to_string()),
             &SourceRegistry::linked().unwrap(),
-            &HostServices::new(),
+            &HostServices::new().with_environment(|_| None),
         );
         let mut source = config.unwrap().sources.remove(0);
         source.settings.until_empty = true;

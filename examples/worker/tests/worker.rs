@@ -5,14 +5,17 @@
 mod chaos;
 mod compat;
 mod formats;
+#[path = "../../host-common/tests/shared/machine.rs"]
+mod machine;
 #[cfg(target_os = "linux")]
 mod processes;
 mod recovery;
 mod results;
 mod support;
-#[cfg(target_os = "linux")]
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 use std::process::Stdio;
 use std::sync::atomic::AtomicBool;
@@ -23,12 +26,15 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use dispatch_api::claim::{ClaimCheck as _, ClaimId, ClaimRef};
 use dispatch_api::message::HeaderField;
 use host_common::claim_check::ObjectClaimCheck;
+use rustix::process::Signal;
 use serde_json::json;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, Visibility};
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 
-use crate::support::{Place, Ran, SECOND, envelope, until};
+use crate::machine::free_port;
+use crate::support::{Observed, Place, Ran, SECOND, VISIBILITY, envelope, finish, get, signal};
+use crate::test_size::sized;
+use crate::wait::until;
 
 #[tokio::test]
 async fn the_exit_status_settles_the_delivery() {
@@ -94,7 +100,8 @@ async fn the_command_finds_the_body_on_its_input_and_the_metadata_in_its_environ
     let message_id = place.stored()[0].message_id.clone();
     place.configure("cat > body; env | grep ^DISPATCH_ | sort > variables", "");
     let mut worker = place.command(&["--until-empty"]);
-    worker.env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1");
+    let collector = format!("http://127.0.0.1:{}", free_port());
+    worker.env("OTEL_EXPORTER_OTLP_ENDPOINT", collector);
     worker.env("OTEL_TRACES_SAMPLER", "always_off");
     let ran = Ran::from(worker.output().await.unwrap());
     assert_eq!((ran.status, ran.stdout.as_str()), (0, ""), "{}", ran.stderr);
@@ -127,34 +134,35 @@ async fn the_command_finds_the_body_on_its_input_and_the_metadata_in_its_environ
 async fn a_command_that_takes_too_long_is_killed_with_all_it_started() {
     let place = Place::new().await;
     place.send(&envelope("slow")).await;
-    let script = "[ \"$DISPATCH_REDELIVERY_COUNT\" = 1 ] || exit 0; \
-                  (sleep 3; touch survived) & sleep 30";
-    place.configure(script, "handler.timeout_ms = 300");
+    // A retry drops the hook if it finds the child alive.
+    let script = "if [ -s child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
+                  sleep 600 & echo $! > child; sleep 600";
+    place.configure(script, "handler.timeout_ms = 1000");
     let ran = place.run(&["--json", "--until-empty"]).await;
     let lines = ran.json_lines();
     assert_eq!(
         lines[0]["error"],
         "the handler took longer than handler.timeout_ms"
     );
-    assert_eq!(lines[1]["outcome"], "ack");
-    tokio::time::sleep(3 * SECOND).await;
-    assert!(!place.path("survived").exists());
+    assert_eq!(lines.last().unwrap()["outcome"], "ack");
 }
 
 #[tokio::test]
 async fn a_command_that_leaves_something_running_has_ended_all_the_same() {
     let place = Place::new().await;
     place.send(&envelope("quick")).await;
-    // It inherits the pipes, and holds them for longer than a handler may take.
+    // It inherits the pipes, and holds them until the hook has been acknowledged.
     place.configure(
-        "(sleep 2; touch survived) & exit 0",
-        "handler.timeout_ms = 1000",
+        "(until [ -e go ]; do sleep 0.1; done; touch survived) & exit 0",
+        "",
     );
-    let ran = place.run(&["--json", "--until-empty"]).await;
-    let lines = ran.json_lines();
+    let worker = place.start(&["--json", "--until-empty"]);
+    until("the hook is handled", async || place.stored().is_empty()).await;
+    std::fs::write(place.path("go"), "").unwrap();
+
+    let lines = finish(worker).await.json_lines();
     assert_eq!((lines.len(), &lines[0]["outcome"]), (1, &"ack".into()));
-    tokio::time::sleep(3 * SECOND).await;
-    assert!(place.path("survived").exists());
+    place.until_exists("survived").await;
 }
 
 #[tokio::test]
@@ -313,12 +321,7 @@ async fn the_file_is_the_folders_or_is_named_as_for_the_dispatcher() {
         (&["--check"][..], "worker.toml: valid\n"),
         (&["--check", "-c", "other.toml"], "other.toml: valid\n"),
     ] {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_worker"));
-        command
-            .args(arguments)
-            .current_dir(place.path(""))
-            .env_clear();
-        let output = command.output().await.unwrap();
+        let output = place.bare_command().args(arguments).output().await.unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
     }
 }
@@ -379,8 +382,7 @@ async fn what_cannot_be_written_stops_the_worker_and_stays_in_the_queue() {
             false => place.configure("echo >> handled", ""),
         }
         let child = place.command(arguments).stdout(stdout).spawn().unwrap();
-        let ran = timeout(30 * SECOND, child.wait_with_output()).await;
-        let ran: Ran = ran.unwrap().unwrap().into();
+        let ran = finish(child).await;
         assert_eq!(ran.status, 1, "{}", ran.stderr);
         ran.says(&["shutting down: cannot write to standard output: "]);
         let handled = match prints {
@@ -402,11 +404,9 @@ async fn a_stop_lets_what_runs_finish_and_reports() {
     }
     place.configure("touch begun; sleep 1", "");
     let child = place.start(&["--json"]);
-    until("a command runs", || place.path("begun").exists()).await;
-    let id = rustix::process::Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
-    rustix::process::kill_process(id, rustix::process::Signal::TERM).unwrap();
-    let output = timeout(30 * SECOND, child.wait_with_output()).await;
-    let ran: Ran = output.unwrap().unwrap().into();
+    until("a command runs", async || place.path("begun").exists()).await;
+    signal(&child, Signal::TERM);
+    let ran = finish(child).await;
     assert_eq!(ran.status, 0);
     ran.says(&["received: "]);
     let lines = ran.json_lines();
@@ -424,11 +424,13 @@ async fn what_cannot_start_says_why_and_exits_with_1() {
     place.server.fault(Operation::SetQueueAttributes, denied);
     place.server.create_queue("dead", []).await.unwrap();
     let redrive = "source.max_attempts = 5\nsource.dead_letter = \"dead\"";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let taken = format!("metrics_addr = '{}'", listener.local_addr().unwrap());
     for (more, error) in [
         (redrive, "cannot consume hooks: config: AccessDenied: "),
         ("source.max_attempts = 5", "dead_letter is missing"),
         ("source.wait = 5", "worker.toml: source.wait: unknown key"),
-        ("metrics_addr = \"192.0.2.1:9\"", "cannot listen at"),
+        (&taken, "cannot listen at"),
     ] {
         place.configure("exit 0", more);
         let ran = place.run(&[]).await;
@@ -479,26 +481,18 @@ async fn metrics_and_health_are_served() {
     let place = Place::new().await;
     place.send(&envelope("a hook")).await;
     place.configure("[ \"$DISPATCH_REDELIVERY_COUNT\" = 2 ]", "");
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
-    let _child = place.start(&["--metrics-addr", &address]);
-    let get = async |path| support::get(&format!("http://{address}{path}")).await;
+    let worker = Observed::start(&place).await;
     let expected = [
         "ankusa_worker_queue_open{queue=\"hooks\"} 1",
         "ankusa_worker_deliveries_total{queue=\"hooks\",outcome=\"retry_after\",reason=\"exit\"} 1",
         "ankusa_worker_deliveries_total{queue=\"hooks\",outcome=\"ack\",reason=\"\"} 1",
         "# TYPE messaging_client_operation_duration_seconds histogram",
     ];
-    let all_are_served = async {
-        let mut text = String::new();
-        while !expected.iter().all(|line| text.contains(line)) {
-            tokio::time::sleep(SECOND / 50).await;
-            text = get("/metrics").await.unwrap_or_default();
-        }
-    };
-    timeout(30 * SECOND, all_are_served).await.unwrap();
-    assert_eq!(get("/health").await.unwrap(), "{\"status\":\"ok\"}");
+    for line in expected {
+        worker.serves("/metrics", line).await;
+    }
+    let health = get(&format!("{}/health", worker.url)).await;
+    assert_eq!(health.unwrap(), "{\"status\":\"ok\"}");
 }
 
 #[cfg(target_os = "linux")]
@@ -520,31 +514,42 @@ async fn a_line_that_a_full_disk_cut_short_is_not_continued() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_killed_ten_times_loses_no_hook() {
-    const HOOKS: usize = 600;
-    const IN_HAND: usize = 50;
+async fn a_worker_that_is_killed_repeatedly_loses_no_hook() {
+    const IN_FLIGHT: usize = 50;
+    let kills = sized(2, 10);
+    let hooks = (kills + 2) * IN_FLIGHT;
     let place = Place::new().await;
-    for number in 0..HOOKS {
+    for number in 0..hooks {
         place.send(&envelope(format!("{number}\n"))).await;
     }
+
+    // The hooks from `LIMIT` on never finish, so no worker empties the queue before it is killed.
     place.configure(
-        "read -r line; echo \"$line\" >> done; sleep 0.5",
+        "read -r line; [ $line -lt $LIMIT ] || exec sleep 600; echo $line >> done",
         "source.concurrency = 50",
     );
-    for _ in 0..10 {
-        let mut child = place.start(&[]);
+    let start = |limit: usize| {
+        let mut command = place.command(&[]);
+        command.env("LIMIT", limit.to_string()).spawn().unwrap()
+    };
+    for kill in 1..=kills {
+        let mut child = start(kill * IN_FLIGHT);
         // Some are settled while others come.
-        until("about fifty are in hand", || {
-            place.in_flight() >= IN_HAND - 10
+        until("about fifty are in flight", async || {
+            place.in_flight() >= IN_FLIGHT - 10
         })
         .await;
         child.kill().await.unwrap();
+        place.server.cut_connections();
         // What it held comes back when its visibility timeout is over.
-        place.server.clock().advance(3 * SECOND);
+        place.server.clock().advance(VISIBILITY + SECOND);
     }
-    let ran = place.run(&["--until-empty"]).await;
+
+    let worker = start(hooks);
+    until("the queue is empty", async || place.stored().is_empty()).await;
+    signal(&worker, Signal::TERM);
+    let ran = finish(worker).await;
     assert_eq!(ran.status, 0, "{}", ran.stderr);
-    assert!(place.stored().is_empty());
     let done = place.read("done");
     let mut lines: Vec<usize> = done.lines().map(|line| line.parse().unwrap()).collect();
     let handled = lines.len();
@@ -552,10 +557,10 @@ async fn a_worker_that_is_killed_ten_times_loses_no_hook() {
     lines.dedup();
     assert_eq!(
         lines,
-        (0..HOOKS).collect::<Vec<_>>(),
+        (0..hooks).collect::<Vec<_>>(),
         "every hook was handled"
     );
-    // At most those in hand at each end are repeated.
-    assert!(handled <= HOOKS + 10 * IN_HAND, "{handled}");
+    // At most those in flight at each end are repeated.
+    assert!(handled <= hooks + kills * IN_FLIGHT, "{handled}");
     assert_eq!(place.server.requests_of(Operation::SendMessage).len(), 0);
 }

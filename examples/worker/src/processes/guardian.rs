@@ -71,6 +71,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
 
     use super::*;
+    use crate::wait::HANG_TIMEOUT;
 
     #[test]
     fn groups_that_started_or_were_starting_are_ended_and_no_others() {
@@ -113,7 +114,7 @@ mod tests {
         guardian.tell(Event::Starting(pipe.st_ino)).unwrap();
         guardian.dismiss();
         let end_of_file = tokio::io::AsyncReadExt::read_u8(&mut output);
-        let read = tokio::time::timeout(Duration::from_secs(60), end_of_file).await;
+        let read = tokio::time::timeout(HANG_TIMEOUT, end_of_file).await;
         assert_eq!(
             read.unwrap().unwrap_err().kind(),
             io::ErrorKind::UnexpectedEof

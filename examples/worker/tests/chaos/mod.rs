@@ -11,8 +11,9 @@ use rustix::process::Signal;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Place, SECOND, envelope, signal, until};
+use crate::support::{Place, envelope, signal};
 use crate::test_size::sized;
+use crate::wait::{HANG_TIMEOUT, until};
 
 const HOOKS_PER_ROUND: usize = 12;
 const BEHAVIOURS: [&str; 8] = [
@@ -61,6 +62,7 @@ async fn every_message_is_handled_or_queued_and_no_process_is_left() {
     let more = "handler.timeout_ms = 2000\nhandler.kill_after_ms = 300\n\
                 handler.max_retry_pause_ms = 1000\nsource.concurrency = 6";
     place.configure(SCRIPT, more);
+    place.shorten_visibility();
     let start = || place.command(&[]).stderr(Stdio::null()).spawn().unwrap();
     let mut sent = BTreeSet::new();
     let rounds = sized(2, 8);
@@ -74,7 +76,10 @@ async fn every_message_is_handled_or_queued_and_no_process_is_left() {
             sent.insert(sent.len());
         }
         let mut worker = start();
-        until("a command runs", || place.processes().len() > 1).await;
+        until("a command has started", async || {
+            place.processes().len() > 1 || place.stored().is_empty()
+        })
+        .await;
         for _ in 0..random.usize(..4) {
             sleep(Duration::from_millis(random.u64(..500))).await;
             // A restart: open requests break off, and the next ones fail.
@@ -83,12 +88,7 @@ async fn every_message_is_handled_or_queued_and_no_process_is_left() {
             place.server.fault(None, starting);
         }
         if is_last {
-            let emptied = async {
-                while !place.stored().is_empty() {
-                    sleep(SECOND / 10).await;
-                }
-            };
-            timeout(240 * SECOND, emptied).await.unwrap();
+            until("the queue is empty", async || place.stored().is_empty()).await;
         }
         let (term, kill) = (Signal::TERM, Signal::KILL);
         let endings = [
@@ -102,8 +102,8 @@ async fn every_message_is_handled_or_queued_and_no_process_is_left() {
             signal(&worker, next);
             sleep(Duration::from_millis(random.u64(..300))).await;
         }
-        timeout(120 * SECOND, worker.wait()).await.unwrap().unwrap();
-        until("no process is left", || place.processes().is_empty()).await;
+        timeout(HANG_TIMEOUT, worker.wait()).await.unwrap().unwrap();
+        until("no process is left", async || place.processes().is_empty()).await;
 
         let mut known = handled(&place);
         known.extend(

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::TcpListener;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use crate::support::{Place, SECOND, get};
+use crate::machine::free_port;
+use crate::support::{Place, finish, get, serves};
+use crate::wait::{HANG_TIMEOUT, eventually};
 
 const FIRST_ID: &str = "0199f3a0-4c11-7b2e-9d10-6f2a7c55e900";
 
@@ -34,9 +35,7 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
     for message in serde_json::from_slice::<Vec<Value>>(&messages).unwrap() {
         place.send_raw(message["Body"].as_str().unwrap()).await;
     }
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+    let address = format!("127.0.0.1:{}", free_port());
     place.write(include_str!("worker.toml"));
     let mut worker = place
         .command(&["--json", "--metrics-addr", &address])
@@ -52,7 +51,7 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
     });
     let mut bodies = Vec::new();
     for _ in 0..3 {
-        let line = timeout(60 * SECOND, lines.next_line()).await.unwrap();
+        let line = timeout(HANG_TIMEOUT, lines.next_line()).await.unwrap();
         let line: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
         for (name, value) in fields.as_object().unwrap() {
             assert_eq!(line.get(name), Some(value), "{name} in {line}");
@@ -85,21 +84,15 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
         );
     }
 
-    let deadline = Instant::now() + 60 * SECOND;
-    let mut scraped = String::new();
-    while let Some(missing) = METRICS.iter().find(|line| !scraped.contains(*line)) {
-        assert!(Instant::now() < deadline, "{missing} in {scraped}");
-        sleep(SECOND / 50).await;
-        scraped = get(&format!("http://{address}/metrics")).await.unwrap();
+    for line in METRICS {
+        serves(&format!("http://{address}/metrics"), line).await;
     }
-    loop {
+    eventually(async || {
         let health = get(&format!("http://{address}/health")).await.unwrap();
-        if serde_json::from_str::<Value>(&health).unwrap()["status"] == "ok" {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{health}");
-        sleep(SECOND / 50).await;
-    }
+        let health: Value = serde_json::from_str(&health).unwrap();
+        (health["status"] == "ok").then_some(()).ok_or(health)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -130,9 +123,7 @@ async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
         "MessageSystemAttributes": {"AWSTraceHeader": text("Root=1-5759e988-bd862e3fe1be46a994272793")},
     });
     place.send_request(request).await;
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+    let address = format!("127.0.0.1:{}", free_port());
     place.write(include_str!("2b231882.toml"));
     let mut worker = place
         .command(&["--json", "--metrics-addr", &address])
@@ -141,7 +132,7 @@ async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
         .unwrap();
 
     let mut lines = BufReader::new(worker.stdout.take().unwrap()).lines();
-    let line = timeout(60 * SECOND, lines.next_line()).await.unwrap();
+    let line = timeout(HANG_TIMEOUT, lines.next_line()).await.unwrap();
     let line: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
     assert_eq!(line["dead_lettered"], true, "{line}");
     assert_eq!(place.read("body"), "a,b");
@@ -154,7 +145,6 @@ async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
         assert!(variables.contains(variable), "{variable} in {variables}");
     }
 
-    let deadline = Instant::now() + 60 * SECOND;
     for (path, expected) in [
         (
             "metrics",
@@ -163,14 +153,7 @@ async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
         ("metrics", r#"ankusa_worker_queue_healthy{queue="hooks"} 0"#),
         ("health", r#""problems":{"hooks":"nothing_acknowledged"}"#),
     ] {
-        loop {
-            let response = get(&format!("http://{address}/{path}")).await.unwrap();
-            if response.contains(expected) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{expected} in {response}");
-            sleep(SECOND / 50).await;
-        }
+        serves(&format!("http://{address}/{path}"), expected).await;
     }
 }
 
@@ -182,6 +165,17 @@ fn the_schemas_keep_their_places() {
     for place in ["/file", "/handler", "/source", "/plugins/sqs"] {
         let properties = schemas.pointer(&format!("{place}/properties"));
         assert!(properties.is_some_and(Value::is_object), "{place}");
+    }
+}
+
+#[tokio::test]
+async fn a_rate_limit_the_default_file_and_the_short_flag_are_accepted() {
+    let place = Place::new().await;
+    place.write(include_str!("6be5f35e.toml"));
+
+    for arguments in [&["--check"][..], &["--check", "-c", "worker.toml"]] {
+        let ran = finish(place.bare_command().args(arguments).spawn().unwrap()).await;
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
     }
 }
 

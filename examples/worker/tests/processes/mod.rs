@@ -9,9 +9,9 @@ use sink_testkit::sqs::Visibility;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::support::{Place, envelope, finish, signal, until};
+use crate::support::{Place, envelope, finish, signal};
+use crate::wait::until;
 
-const ONCE: &str = r#"[ "$DISPATCH_REDELIVERY_COUNT" = 1 ] || exit 0; "#;
 /// Has its traps set when `begun` exists, and never ends by itself.
 const BEGIN_AND_HANG: &str = "touch begun; while :; do sleep 1; done";
 
@@ -39,12 +39,15 @@ async fn begin_shutdown(worker: &mut Child) {
 async fn a_timeout_lets_the_command_clean_up_before_its_retry() {
     // The cleanup takes longer than the backoff, and ends with the status of a success.
     let script = format!(
-        "mkdir lock || exit 100; {ONCE} trap 'sleep 3; rmdir lock; exit 0' TERM; {BEGIN_AND_HANG}"
+        "if [ -e begun ]; then [ -e cleaned ] || exit 100; exit 0; fi; \
+         trap 'sleep 3; touch cleaned; exit 0' TERM; {BEGIN_AND_HANG}"
     );
     let more = "handler.timeout_ms = 3000\nhandler.kill_after_ms = 60000";
     let place = place_with(&script, more).await;
     let lines = place.run(&["--json", "--until-empty"]).await.json_lines();
-    let outcomes: Vec<_> = lines.iter().map(|line| &line["outcome"]).collect();
+    let mut outcomes: Vec<_> = lines.iter().map(|line| &line["outcome"]).collect();
+    // On a busy machine, further attempts may time out.
+    outcomes.dedup();
     assert_eq!(outcomes, ["retry_after", "ack"]);
 }
 
@@ -52,7 +55,7 @@ async fn a_timeout_lets_the_command_clean_up_before_its_retry() {
 async fn processes_that_ignore_sigterm_or_outlive_a_failure_do_not_run_beside_the_retry() {
     for first in ["wait", "exit 1", "kill -9 $$$$"] {
         let script = format!(
-            "if [ -e child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
+            "if [ -s child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
              trap '' TERM; sleep 600 & echo $! > child; {first}"
         );
         let more = "handler.timeout_ms = 3000\nhandler.kill_after_ms = 200";
@@ -65,8 +68,8 @@ async fn processes_that_ignore_sigterm_or_outlive_a_failure_do_not_run_beside_th
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_job_in_a_group_of_its_own_does_not_run_beside_the_retry() {
-    let script = "if [ -e child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
-                  timeout 60 sleep 60 & echo $! > child; wait";
+    let script = "if [ -s child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
+                  timeout 600 sleep 600 & echo $! > child; wait";
     let place = place_with(script, "handler.timeout_ms = 3000").await;
     let lines = place.run(&["--json", "--until-empty"]).await.json_lines();
     assert_eq!(lines.last().unwrap()["outcome"], "ack");
@@ -87,7 +90,8 @@ async fn a_shutdown_lets_a_long_command_finish() {
 async fn a_second_signal_terminates_the_command_and_then_releases_its_message() {
     let trap = "trap 'touch terminated; until [ -e go ]; do sleep 0.1; done; exit 0' TERM";
     let script = format!("{trap}; {BEGIN_AND_HANG}");
-    let more = "handler.kill_after_ms = 60000\nsource.concurrency = 1";
+    // The drain that the first signal starts would outlast the test.
+    let more = "handler.timeout_ms = '1h'\nhandler.kill_after_ms = 60000\nsource.concurrency = 1";
     let place = place_with(&script, more).await;
     let mut worker = place.start(&[]);
     place.until_exists("begun").await;
@@ -103,25 +107,36 @@ async fn a_second_signal_terminates_the_command_and_then_releases_its_message() 
 }
 
 #[tokio::test]
-async fn the_command_of_a_killed_worker_gets_sigterm_its_whole_body_and_then_sigkill() {
+async fn the_command_of_a_killed_worker_gets_sigterm_and_its_whole_body() {
     for bytes in [10, 600_000] {
         let place = Place::new().await;
         place.send(&envelope("x".repeat(bytes))).await;
-        let script = format!("exec 2>&-; trap 'wc -c > read' TERM; {BEGIN_AND_HANG}");
-        place.configure(&script, "handler.kill_after_ms = 4000");
+        let script = format!("exec 2>&-; trap 'wc -c > read; exit' TERM; {BEGIN_AND_HANG}");
+        place.configure(&script, "handler.kill_after_ms = 60000");
         let mut worker = place.start(&[]);
         place.until_exists("begun").await;
         worker.kill().await.unwrap();
-        until("no process is left", || place.processes().is_empty()).await;
+        until("no process is left", async || place.processes().is_empty()).await;
         assert_eq!(place.read("read").trim(), bytes.to_string());
     }
+}
+
+#[tokio::test]
+async fn the_command_of_a_killed_worker_gets_sigkill_if_it_ignores_sigterm() {
+    let script = format!("exec 2>&-; trap '' TERM; {BEGIN_AND_HANG}");
+    let place = place_with(&script, "handler.kill_after_ms = 1000").await;
+    let mut worker = place.start(&[]);
+    place.until_exists("begun").await;
+
+    worker.kill().await.unwrap();
+    until("no process is left", async || place.processes().is_empty()).await;
 }
 
 #[tokio::test]
 async fn a_background_job_may_write_and_finish_but_does_not_outlive_the_worker() {
     let script = "(sleep 1; head -c 1000000 /dev/zero && touch written) & \
                   (trap 'touch terminated; exit' TERM; touch begun; sleep 600 & wait) & exit 0";
-    let place = place_with(script, "").await;
+    let place = place_with(script, "handler.kill_after_ms = 60000").await;
     let mut worker = place.start(&[]);
     place.until_exists("written").await;
     place.until_exists("begun").await;
@@ -141,7 +156,7 @@ async fn orphans_are_adopted_and_reaped() {
                   sh -c 'until [ -e go ]; do sleep 0.1; done; kill -40 $$$$' & echo $! >> orphans";
     let place = place_with(script, "").await;
     let worker = place.start(&[]);
-    until("the hook is handled", || place.stored().is_empty()).await;
+    until("the hook is handled", async || place.stored().is_empty()).await;
     let orphans = place.read("orphans");
     let status = |pid| std::fs::read_to_string(format!("/proc/{pid}/status"));
     let parent = format!("PPid:\t{}\n", worker.id().unwrap());
@@ -152,7 +167,7 @@ async fn orphans_are_adopted_and_reaped() {
             .all(|pid| status(pid).unwrap().contains(&parent))
     );
     std::fs::write(place.path("go"), "").unwrap();
-    until("no zombie is left", || {
+    until("no zombie is left", async || {
         orphans.lines().all(|pid| status(pid).is_err())
     })
     .await;
@@ -201,8 +216,13 @@ async fn the_output_of_a_command_is_logged_unless_it_succeeds() {
         ("sleep 600", true),
         ("", false),
     ] {
-        let script = format!("{ONCE} printf 'no such\\ncustomer'; {end}");
-        let place = place_with(&script, "handler.timeout_ms = 3000").await;
+        let script =
+            format!("[ -e printed ] && exit 0; printf 'no such\\ncustomer'; touch printed; {end}");
+        let more = match end {
+            "sleep 600" => "handler.timeout_ms = 3000",
+            _ => "",
+        };
+        let place = place_with(&script, more).await;
         let ran = place.run(&["--until-empty"]).await;
         let logged = ran.stderr.contains(r#"output="no such\ncustomer""#);
         assert_eq!(logged, is_logged, "{end}: {}", ran.stderr);

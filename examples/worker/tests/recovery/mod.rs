@@ -1,10 +1,13 @@
 //! Queues that are missing, deleted or denied, and what `/health` says meanwhile.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use serde_json::json;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
-use tokio::time::{sleep, timeout};
 
-use crate::support::{Observed, Place, SECOND, envelope, get, until};
+use crate::support::{Observed, Place, SECOND, client, envelope, get};
+use crate::wait::{eventually, until};
 
 impl Observed {
     /// Waits until `/health` names exactly this queue, or none, and checks the gauge of `hooks`.
@@ -15,7 +18,7 @@ impl Observed {
         };
         let is_open = u8::from(failing != Some("hooks"));
         let gauge = format!("ankusa_worker_queue_open{{queue=\"hooks\"}} {is_open}");
-        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+        let client = client();
         let is_reported = async || {
             let health = client
                 .get(format!("{}/health", self.url))
@@ -27,12 +30,7 @@ impl Observed {
             let metrics = get(&format!("{}/metrics", self.url)).await?;
             ((status, body) == expected && metrics.contains(&gauge)).then_some(())
         };
-        let waiting = async {
-            while is_reported().await.is_none() {
-                sleep(SECOND / 20).await;
-            }
-        };
-        timeout(90 * SECOND, waiting).await.expect(&gauge);
+        eventually(async || is_reported().await.ok_or(&gauge)).await;
     }
 }
 
@@ -61,7 +59,7 @@ async fn a_queue_that_is_created_late_and_then_again_is_consumed_with_its_redriv
         place.server.create_queue("hooks", []).await.unwrap();
         place.send(&envelope("a hook")).await;
         worker.reports(None).await;
-        until("the hook is handled", || place.stored().is_empty()).await;
+        until("the hook is handled", async || place.stored().is_empty()).await;
         let policies = place.server.requests_of(Operation::SetQueueAttributes);
         assert_eq!(policies.len(), round);
         delete_hooks(&place).await;
@@ -75,16 +73,27 @@ async fn a_queue_that_is_denied_at_first_is_tried_again_while_another_is_consume
     place.server.create_queue("orders", []).await.unwrap();
     place.server.create_queue("dead", []).await.unwrap();
     place.send(&envelope("a hook")).await;
-    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
+    static IS_DENIED: AtomicBool = AtomicBool::new(true);
+    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied))
+        .when(|_| IS_DENIED.load(Relaxed))
+        .always();
     place.server.fault(Operation::SetQueueAttributes, denied);
     let sources = ["hooks", "orders"].map(|queue| place.source(&format!("sources.{queue}"), queue));
     let more = "sources.hooks.max_attempts = 3\nsources.hooks.dead_letter = 'dead'\n\
                 handler.kind = 'print'";
     place.write(&(sources.concat() + more));
     let worker = Observed::start(&place).await;
+    until("a request is denied", async || {
+        !place
+            .server
+            .requests_of(Operation::SetQueueAttributes)
+            .is_empty()
+    })
+    .await;
     worker.reports(Some("hooks")).await;
+    IS_DENIED.store(false, Relaxed);
     worker.reports(None).await;
-    until("the hook is handled", || place.stored().is_empty()).await;
+    until("the hook is handled", async || place.stored().is_empty()).await;
     let ran = worker.stop().await;
     assert_eq!(ran.status, 0);
     ran.says(&["cannot consume hooks: config: AccessDenied: grant sqs:SetQueueAttributes"]);

@@ -81,6 +81,7 @@ async fn a_worker_that_may_not_delete_is_not_healthy() {
         place.server.fault(operation, denied);
     }
     place.configure("exit 0", "");
+    place.shorten_visibility();
     let worker = Observed::start(&place).await;
     worker.serves("/health", "settlements_failing").await;
     worker

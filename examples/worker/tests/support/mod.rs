@@ -12,11 +12,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Operation, PeekedMessage, SqsServer, Visibility};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+
+use crate::machine::{free_port, reserve_slot};
+use crate::wait::{HANG_TIMEOUT, eventually, until};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// Long enough that a busy machine extends it in time.
+pub(crate) const VISIBILITY: Duration = Duration::from_secs(60);
 
 const ID: &str = "0199f3a0-4c11-7b2e-9d10-6f2a7c55e901";
 
@@ -65,6 +70,8 @@ pub(crate) fn envelope(body: impl AsRef<[u8]>) -> Envelope {
 
 impl Place {
     pub(crate) async fn new() -> Self {
+        reserve_slot();
+
         let server = SqsServer::start().await.unwrap();
         server.create_queue("hooks", []).await.unwrap();
         Self {
@@ -88,6 +95,16 @@ impl Place {
         self.write(&(self.source("source", "hooks") + &handler + more));
     }
 
+    /// For a test that waits for redeliveries, and tolerates any number of them.
+    pub(crate) fn shorten_visibility(&self) {
+        let long = format!("visibility_ms = {}", VISIBILITY.as_millis());
+        self.write(
+            &self
+                .read("worker.toml")
+                .replace(&long, "visibility_ms = 2000"),
+        );
+    }
+
     pub(crate) fn configure_print(&self) {
         self.write(&(self.source("source", "hooks") + "handler.kind = \"print\"\n"));
     }
@@ -101,7 +118,8 @@ impl Place {
             ("access_key_id", json!("test")),
             ("secret_access_key", json!("test")),
             ("wait_ms", json!(1_000)),
-            ("visibility_ms", json!(2_000)),
+            ("visibility_ms", json!(VISIBILITY.as_millis())),
+            ("timeout_ms", json!(30_000)),
         ];
         let lines = options.map(|(key, value)| format!("{path}.{key} = {value}\n"));
         lines.concat()
@@ -146,10 +164,15 @@ impl Place {
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = self.bare_command();
+        command.args(["--config", "worker.toml"]).args(arguments);
+        command
+    }
+
+    /// The worker without arguments, and without the caller's environment.
+    pub(crate) fn bare_command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_worker"));
         command
-            .args(["--config", "worker.toml"])
-            .args(arguments)
             .current_dir(self.folder.path())
             .env_clear()
             .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
@@ -178,7 +201,7 @@ impl Place {
     }
 
     pub(crate) async fn until_exists(&self, name: &str) {
-        until(name, || self.path(name).exists()).await;
+        until(name, async || self.path(name).exists()).await;
     }
 
     pub(crate) fn start(&self, arguments: &[&str]) -> Child {
@@ -186,9 +209,7 @@ impl Place {
     }
 
     pub(crate) async fn run(&self, arguments: &[&str]) -> Ran {
-        let running = self.start(arguments).wait_with_output();
-        let ran = timeout(120 * SECOND, running).await;
-        ran.unwrap().unwrap().into()
+        finish(self.start(arguments)).await
     }
 }
 
@@ -200,9 +221,7 @@ pub(crate) struct Observed {
 
 impl Observed {
     pub(crate) async fn start(place: &Place) -> Self {
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = free.local_addr().unwrap().to_string();
-        drop(free);
+        let address = format!("127.0.0.1:{}", free_port());
         Self {
             child: place.start(&["--metrics-addr", &address]),
             url: format!("http://{address}"),
@@ -211,13 +230,7 @@ impl Observed {
 
     /// Waits until the response at `path` contains `text`.
     pub(crate) async fn serves(&self, path: &str, text: &str) {
-        let url = format!("{}{path}", self.url);
-        let waiting = async {
-            while !get(&url).await.is_some_and(|body| body.contains(text)) {
-                sleep(SECOND / 20).await;
-            }
-        };
-        timeout(120 * SECOND, waiting).await.expect(text);
+        serves(&format!("{}{path}", self.url), text).await;
     }
 
     pub(crate) async fn stop(self) -> Ran {
@@ -226,20 +239,24 @@ impl Observed {
     }
 }
 
-/// Waits until it is so, and not for ever.
-pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(30 * SECOND, waiting).await.expect(what);
+/// Waits until the response at `url` contains `text`.
+pub(crate) async fn serves(url: &str, text: &str) {
+    eventually(async || match get(url).await {
+        Some(body) if body.contains(text) => Ok(()),
+        body => Err(format!("{text} in {}", body.unwrap_or_default())),
+    })
+    .await;
+}
+
+/// An HTTP client that ignores proxy variables and the system's root certificates.
+pub(crate) fn client() -> reqwest::Client {
+    let builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    builder.build().unwrap()
 }
 
 /// The body at a URL, or `None` while nothing listens there.
 pub(crate) async fn get(url: &str) -> Option<String> {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    client.get(url).send().await.ok()?.text().await.ok()
+    client().get(url).send().await.ok()?.text().await.ok()
 }
 
 pub(crate) fn signal(child: &Child, signal: Signal) {
@@ -249,6 +266,6 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
 
 /// Waits for the worker's exit.
 pub(crate) async fn finish(child: Child) -> Ran {
-    let output = timeout(120 * SECOND, child.wait_with_output()).await;
+    let output = timeout(HANG_TIMEOUT, child.wait_with_output()).await;
     output.expect("the worker exits").unwrap().into()
 }
