@@ -20,6 +20,9 @@ mod ingest;
 mod jobs;
 mod location;
 pub mod log_sink;
+#[cfg(test)]
+#[path = "../../host-common/tests/shared/machine.rs"]
+mod machine;
 mod model;
 mod notify;
 mod reload;
@@ -33,6 +36,9 @@ mod tenant;
 #[cfg(test)]
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+#[cfg(test)]
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 // Links the plugins: their registration is all that is used of them.
 use sink_http as _;

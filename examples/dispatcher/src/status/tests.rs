@@ -9,6 +9,7 @@ use super::sink_problems::{of_sinks, shared_sink};
 use super::sinks::{Assessed, describe};
 use crate::store::report::{LimitedBy, Retries, Retry, SinkReport, Trouble, TroubleState};
 use crate::store::{LastError, SinkState};
+use crate::test_size::sized;
 
 const NOW: i64 = 1_000_000;
 
@@ -158,7 +159,7 @@ fn kinds(problems: &[Problem]) -> BTreeSet<Kind> {
 
 #[test]
 fn no_tenant_changes_what_is_reported_about_another() {
-    for seed in 0..1_000 {
+    for seed in 0..sized(200, 1_000) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let has_restarted = rng.bool();
         let choices = if has_restarted {

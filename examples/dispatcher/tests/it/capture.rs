@@ -1,7 +1,7 @@
 //! Hooks over HTTP, as senders post them: through a socket, into a store in memory.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -15,6 +15,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
+
+use crate::machine::{reserve_slot, spare_files};
+use crate::test_size::sized;
+use crate::wait::HANG_TIMEOUT;
 
 const CONFIG: &str = r#"
 [http]
@@ -70,6 +74,35 @@ const BODY: &str = r#"{"id":"evt_901","type":"crate.sealed","weight":12}"#;
 const SIGNED: &str =
     "X-Hub-Signature-256: sha256=8ba1eda9659b586e68d01943b039dfcd45a92e5e017359f90950ed331a215038";
 
+/// Stops Tokio's clock until it is dropped, so that no timeout passes however slow the machine is.
+struct StoppedClock {
+    _release: mpsc::Sender<()>,
+}
+
+impl StoppedClock {
+    fn new() -> Self {
+        tokio::time::pause();
+
+        // A paused clock jumps to the next timer whenever all tasks wait, unless one is blocking.
+        let (release, released) = mpsc::channel();
+        tokio::task::spawn_blocking(move || released.recv_timeout(HANG_TIMEOUT));
+        Self { _release: release }
+    }
+
+    /// Moves the clock. A request before and after lets the host handle what is pending.
+    async fn advance(&self, host: &Host, by: Duration) {
+        host.ask(get("/health")).await;
+        tokio::time::advance(by).await;
+        host.ask(get("/health")).await;
+    }
+}
+
+impl Drop for StoppedClock {
+    fn drop(&mut self) {
+        tokio::time::resume();
+    }
+}
+
 struct Host {
     address: SocketAddr,
     store: Sqlite,
@@ -80,11 +113,15 @@ struct Host {
 
 impl Host {
     async fn start(change: impl FnOnce(&mut HttpSettings)) -> Self {
+        reserve_slot();
+
         let services = HostServices::new();
         let registry = Registry::linked().unwrap();
         let mut config = Config::parse(CONFIG, &registry, services.clone()).unwrap();
         config.http.address = SocketAddr::from(([127, 0, 0, 1], 0));
         config.http.drain_delay = Duration::ZERO;
+        config.http.read_timeout = 2 * HANG_TIMEOUT;
+        config.http.body_timeout = 2 * HANG_TIMEOUT;
         change(&mut config.http);
         let store = Sqlite::open(&Settings::default(), &services).unwrap();
         let sources = Arc::new(ArcSwap::from_pointee(config.sources));
@@ -153,7 +190,7 @@ fn get(path: &str) -> String {
 
 async fn answer(mut stream: TcpStream) -> String {
     let mut answer = String::new();
-    let read = timeout(Duration::from_secs(20), stream.read_to_string(&mut answer));
+    let read = timeout(HANG_TIMEOUT, stream.read_to_string(&mut answer));
     read.await.expect("an answer comes in time").unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let mut lines = head.lines();
@@ -341,38 +378,48 @@ async fn senders_that_dribble_lie_or_break_off_cost_nothing_but_their_connection
     .await;
     let start = "POST /webhooks/open HTTP/1.1\r\nhost: a\r\n";
     let claims = format!("{start}content-length: 7000000\r\n\r\n");
+
+    // A round opens both ends of five connections. All rounds hold two thirds of the memory.
+    let rounds = sized(20, 400).min(spare_files() / 10);
+    let partial = format!("{claims}{}", "x".repeat(800_000 / rounds));
+    let clock = StoppedClock::new();
     let mut slow = Vec::new();
-    for _ in 0..400 {
+    for _ in 0..rounds {
         slow.push(host.connect("POST /webh").await);
         slow.push(host.connect(&claims).await);
-        slow.push(host.connect(format!("{claims}{}", "x".repeat(2_000))).await);
+        slow.push(host.connect(&partial).await);
         slow.push(
             host.connect(format!("{start}transfer-encoding: chunked\r\n\r\n5\r\nhe"))
                 .await,
         );
         drop(host.connect(&claims).await);
     }
-    let started = Instant::now();
+
+    // The response does not wait for any of them to time out.
     let good = host.post("/webhooks/open", "", BODY).await;
     assert!(good.starts_with("201 Created"), "{good}");
-    assert!(
-        started.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        started.elapsed()
-    );
+
     // One that never ends has as long as the whole body may take.
     let mut endless = host.connect(&claims).await;
-    while started.elapsed() < Duration::from_secs(3) {
+    for _ in 0..3 {
         endless.write_all(b"x").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        clock.advance(&host, Duration::from_millis(1_100)).await;
     }
+    timeout(Duration::from_millis(100), endless.peek(&mut [0]))
+        .await
+        .expect("the body times out before its next read does")
+        .unwrap();
+    drop(clock);
+
     slow.extend([host.connect("").await, endless]);
     let late = r#"408 Request Timeout | {"error":"request_timeout"}"#;
     for (index, stream) in slow.into_iter().enumerate() {
         let expected = if index % 4 == 0 { " | " } else { late };
         assert_eq!(answer(stream).await, expected, "{index}");
     }
+
     // Their memory is free again, but nobody may take more than is left for others.
+    let _clock = StoppedClock::new();
     let large = host.post("/webhooks/open", "", &"x".repeat(450_000)).await;
     assert!(large.starts_with("201 Created"), "{large}");
     let larger = host.post("/webhooks/open", "", &"x".repeat(640_000)).await;
@@ -392,9 +439,12 @@ async fn sources_are_swapped_while_it_runs_and_a_stop_lets_requests_end() {
     let (begun, rest) = half.split_at(half.len() - 10);
     let mut running = host.connect(begun).await;
     let idle = host.connect("").await;
-    host.stop.by(Instant::now() + Duration::from_secs(10));
+    let clock = StoppedClock::new();
+    host.stop.by(Instant::now() + 2 * HANG_TIMEOUT);
     let draining = r#"503 Service Unavailable | retry-after: 1 | {"backlog":"ok","disk":"ok","instance":"yard","status":"draining","store":"ok"}"#;
     assert_eq!(host.ask(get("/ready")).await, draining);
+    drop(clock);
+
     assert_eq!(answer(idle).await, " | ");
     assert!(
         TcpStream::connect(host.address).await.is_err(),
@@ -412,7 +462,7 @@ async fn exchange(stream: &mut TcpStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = Vec::new();
     while !response.ends_with(b"}") {
-        let read = timeout(Duration::from_secs(20), stream.read_buf(&mut response));
+        let read = timeout(HANG_TIMEOUT, stream.read_buf(&mut response));
         assert!(
             read.await.unwrap().unwrap() > 0,
             "the connection was closed"
@@ -428,6 +478,7 @@ async fn an_idle_connection_outlasts_the_timeout_of_a_started_request() {
         http.read_timeout = Duration::from_secs(3);
     })
     .await;
+    let clock = StoppedClock::new();
     let mut streams = Vec::new();
     // After its first request: nothing, an empty line, and half a head, pipelined or sent later.
     for (pipelined, later) in [
@@ -441,15 +492,18 @@ async fn an_idle_connection_outlasts_the_timeout_of_a_started_request() {
         stream.write_all(later.as_bytes()).await.unwrap();
         streams.push(stream);
     }
+    drop(clock);
     for started in streams.split_off(2) {
         assert_eq!(answer(started).await, " | ");
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let clock = StoppedClock::new();
+    clock.advance(&host, Duration::from_secs(1)).await;
     for mut idle in streams {
         // A head may pause for longer than a connection stays unparked.
         let (start, rest) = KEEP_ALIVE.split_at(20);
         idle.write_all(start.as_bytes()).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        clock.advance(&host, Duration::from_millis(600)).await;
         assert!(exchange(&mut idle, rest).await.starts_with("HTTP/1.1 201"));
     }
 }
@@ -458,7 +512,6 @@ async fn an_idle_connection_outlasts_the_timeout_of_a_started_request() {
 async fn an_idle_connection_is_closed_after_the_idle_timeout() {
     let host = Host::start(|http| {
         http.idle_timeout = Duration::from_millis(500);
-        http.read_timeout = Duration::from_secs(600);
     })
     .await;
     let mut stream = host.connect("").await;
@@ -470,7 +523,6 @@ async fn an_idle_connection_is_closed_after_the_idle_timeout() {
 async fn at_the_limit_a_new_sender_replaces_the_connection_that_was_idle_longest() {
     let host = Host::start(|http| {
         http.max_connections = 4;
-        http.read_timeout = Duration::from_secs(600);
     })
     .await;
     let (start, rest) = KEEP_ALIVE.split_at(20);

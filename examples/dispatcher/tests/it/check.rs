@@ -1,6 +1,6 @@
 //! `check` and `sinks`, as a user runs them.
 
-use crate::support::service::free_port;
+use crate::machine::free_port;
 use crate::support::{self, CANARY, Workplace, has, run, server_with, sqs_sink, stored_bodies};
 use serde_json::Value;
 

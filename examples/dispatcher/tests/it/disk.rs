@@ -5,10 +5,11 @@ use std::io::{self, Read as _};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::support::service::{Service, until};
+use crate::support::service::Service;
 use crate::support::{Workplace, client, incompressible, server_with, sqs_sink};
+use crate::wait::{eventually, until};
 
 const DISK_BYTES: usize = 32 << 20;
 const BODY_BYTES: usize = 300_000;
@@ -30,7 +31,7 @@ async fn start_on_disk(workplace: &Workplace, bytes: usize) -> Service {
 }
 
 #[tokio::test]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs unshare, with user namespaces"]
 async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its_cause() {
     const BYTES: usize = 128 << 20;
     const RESERVE: u64 = BYTES as u64 / 20;
@@ -60,16 +61,13 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
         client.post(url).send().await.unwrap().status()
     };
     let expect = async |expected: Value| {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        eventually(async || {
             let status = get("/v1/status").await;
             let problems = status["problems"].as_array().unwrap().iter();
-            if Value::from_iter(problems.map(|it| json!([it["level"], it["kind"]]))) == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{status}");
-            sleep(Duration::from_millis(100)).await;
-        }
+            let found = Value::from_iter(problems.map(|it| json!([it["level"], it["kind"]])));
+            (found == expected).then_some(()).ok_or(status)
+        })
+        .await;
     };
     assert_eq!(post("acme").await, 201);
     expect(json!([])).await;
@@ -99,7 +97,7 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
 }
 
 #[tokio::test]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs unshare, with user namespaces"]
 async fn accepted_hooks_are_delivered_and_deleted_ones_make_room_for_bodies() {
     // A compressed body takes next to no space until it is written to the folder.
     tokio::join!(
@@ -161,18 +159,19 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
     assert!((DISK_BYTES / 2..DISK_BYTES).contains(&needed), "{accepted}");
     assert!(post(&service.url, "small".into()).await);
     assert!(post(&format!("{tenant}/resume"), "{}".into()).await);
-    until("every hook is delivered", || delivered() == accepted + 1).await;
+    until("every hook is delivered", async || {
+        delivered() == accepted + 1
+    })
+    .await;
 
     // The bodies alone now get more than the half that is left beside their hooks.
     let mut total = accepted;
-    for _ in 0..300 {
-        match post(&of_acme, body.clone()).await {
-            true => total += 1,
-            false => sleep(Duration::from_millis(200)).await,
-        }
-        if total * BODY_BYTES > DISK_BYTES * 11 / 20 {
-            return until("they are delivered", || delivered() == total + 1).await;
-        }
-    }
-    unreachable!("the disk took only {total} bodies");
+    eventually(async || {
+        total += usize::from(post(&of_acme, body.clone()).await);
+        (total * BODY_BYTES > DISK_BYTES * 11 / 20)
+            .then_some(())
+            .ok_or(format!("the disk took only {total} bodies"))
+    })
+    .await;
+    until("they are delivered", async || delivered() == total + 1).await;
 }

@@ -11,6 +11,8 @@ mod compat;
 mod connections;
 #[cfg(target_os = "linux")]
 mod disk;
+#[path = "../../../host-common/tests/shared/machine.rs"]
+mod machine;
 mod operate;
 mod postgres;
 mod routing;
@@ -23,3 +25,5 @@ mod tenants;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 mod traces;
+#[path = "../../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;

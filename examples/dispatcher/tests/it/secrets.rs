@@ -39,7 +39,7 @@ sinks = ["main"]
         r#"{{"source_id":"github","body":"{CANARY}","headers":[["Authorization","{CANARY}"]]}}"#
     );
     let registry = Registry::linked().unwrap();
-    let services = HostServices::new();
+    let services = HostServices::new().with_environment(|_| None);
     let config = Config::parse(&config, &registry, services.clone()).unwrap();
     let hook = Hook::parse(line.as_bytes(), &services).unwrap();
     let mut input = Input::new(BufReader::new(std::io::Cursor::new(line)));

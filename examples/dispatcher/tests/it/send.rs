@@ -2,13 +2,20 @@
 
 mod service;
 
-use crate::support::service::until;
+use crate::machine::free_port;
 use crate::support::{
     self, CANARY, Workplace, has, hooks, one_queue, server_with, signal, sqs_sink, stored_bodies,
 };
+use crate::test_size::sized;
+use crate::wait::{HANG_TIMEOUT, until};
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+/// The port of a stopped server would not do, because another test's server may get it.
+fn unreachable_queue() -> String {
+    format!("http://127.0.0.1:{}/000000000000/hooks", free_port())
+}
 
 #[tokio::test]
 async fn every_hook_reaches_the_sinks_of_its_tenant_and_no_other() {
@@ -370,7 +377,7 @@ async fn a_dead_letter_is_unknown_if_any_attempt_was_and_metrics_count_its_attem
     let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
     server.fault(Operation::SendMessageBatch, denied);
     let workplace = Workplace::new(&one_queue(&server.queue_url("hooks")));
-    let address = format!("127.0.0.1:{}", support::service::free_port());
+    let address = format!("127.0.0.1:{}", free_port());
     let arguments = ["--dead-letters", "dead", "--metrics-addr", &address];
     let mut child = workplace.start_send(&hooks("acme", 1), &arguments).await;
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -419,7 +426,7 @@ async fn no_log_level_shows_a_secret_or_a_payload() {
 
 #[tokio::test]
 async fn what_cannot_be_read_written_or_served_is_status_1() {
-    let workplace = Workplace::new(&one_queue("http://127.0.0.1:9/000000000000/hooks"));
+    let workplace = Workplace::new(&one_queue(&unreachable_queue()));
     workplace.write("hooks", &hooks("acme", 1));
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
@@ -474,14 +481,15 @@ async fn a_killed_run_goes_on_where_it_was_unless_its_input_changed() {
         hold.arrived().await;
         run.kill().await.unwrap();
     };
-    killed(&hooks("acme", 1_000)).await;
+    let count = sized(200, 1_000);
+    killed(&hooks("acme", count)).await;
     let ran = workplace.run(&arguments).await;
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     has(
         &ran.stderr,
         "in.ndjson: resuming an interrupted run after line ",
     );
-    let expected: Vec<_> = (0..1_000).map(|number| format!("hook {number}")).collect();
+    let expected: Vec<_> = (0..count).map(|number| format!("hook {number}")).collect();
     assert_eq!(stored_bodies(&server, "hooks.fifo"), expected);
 
     killed(&hooks("acme", 3)).await;
@@ -490,7 +498,7 @@ async fn a_killed_run_goes_on_where_it_was_unless_its_input_changed() {
     let ran = workplace.run(&arguments).await;
     has(&ran.stderr, "reading it from the start");
     let stored = stored_bodies(&server, "hooks.fifo");
-    assert_eq!(stored[1_003..], ["cook 0", "cook 1", "cook 2"]);
+    assert_eq!(stored[count + 3..], ["cook 0", "cook 1", "cook 2"]);
 }
 
 #[tokio::test]
@@ -498,9 +506,9 @@ async fn ctrl_c_finishes_what_is_in_flight_and_dead_letters_what_waits_for_a_ret
     let server = server_with(&["hooks"]).await;
     let config = format!(
         "[dispatch]\nretry = {{ base_ms = 200000, max_ms = 300000 }}\n[sinks.good]\n{}\n\
-         [sinks.down]\n{}timeout_ms = 300\n[sources.github]\nsinks = [\"good\", \"down\"]\n",
+         [sinks.down]\n{}[sources.github]\nsinks = [\"good\", \"down\"]\n",
         sqs_sink(&server.queue_url("hooks")),
-        sqs_sink("http://127.0.0.1:9/000000000000/hooks"),
+        sqs_sink(&unreachable_queue()),
     );
     let workplace = Workplace::new(&config);
     let hold = server.hold(Operation::SendMessageBatch);
@@ -566,10 +574,7 @@ async fn a_closed_terminal_stops_it_in_order_unless_it_was_started_to_outlive_it
 
 #[tokio::test]
 async fn a_stopped_server_is_told_once_with_its_cause_while_hooks_are_tried_again() {
-    let server = server_with(&["hooks"]).await;
-    let url = server.queue_url("hooks");
-    server.shutdown().await;
-    let workplace = Workplace::new(&one_queue(&url));
+    let workplace = Workplace::new(&one_queue(&unreachable_queue()));
     let ran = workplace.send(&hooks("acme", 20), &[]).await;
     assert_eq!(ran.status, 3);
     assert_eq!(
@@ -596,7 +601,7 @@ async fn a_reader_that_reads_no_more_does_not_keep_a_host_that_is_told_to_stop()
     let mut child = workplace.start_send(&hooks("acme", 2_000), &[]).await;
     let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
     // It delivers for as long as it can: 500 of them are more than the pipe takes.
-    let is_full = || server.messages("hooks").unwrap().len() >= 500;
+    let is_full = async || server.messages("hooks").unwrap().len() >= 500;
     until("500 hooks are delivered", is_full).await;
     let ends = async {
         signal(&child, "-TERM");
@@ -608,9 +613,9 @@ async fn a_reader_that_reads_no_more_does_not_keep_a_host_that_is_told_to_stop()
         signal(&child, "-TERM");
         child.wait().await.unwrap().code()
     };
-    // Well under the ten seconds that the first request alone would allow.
-    let status = tokio::time::timeout(std::time::Duration::from_secs(8), ends).await;
-    assert_eq!(status.expect("it ends at once"), Some(3));
+    // The worker's tests show that a second signal ends the drain, whose length they can set.
+    let status = tokio::time::timeout(HANG_TIMEOUT, ends).await;
+    assert_eq!(status.expect("it ends"), Some(3));
 }
 
 #[tokio::test]

@@ -6,15 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::service::{Service, config, free_port, post, signed, until};
+use crate::support::service::{Service, config, post, signed};
 use crate::support::{self, Workplace, has, server_with, signal, sqs_sink};
 use dispatch_api::message::{Content, Message};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::interval;
 
+use crate::machine::free_port;
 use crate::test_size::sized;
+use crate::wait::until;
 
 /// How often each event is in the queue.
 fn arrived(server: &SqsServer, queue: &str) -> BTreeMap<usize, usize> {
@@ -44,7 +46,7 @@ fn number(name: &str, default: usize) -> usize {
 /// `HOOKS` and `KILLS` override the sizes.
 #[tokio::test(flavor = "multi_thread")]
 async fn hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once() {
-    let hooks = number("HOOKS", sized(600, 20_000));
+    let hooks = number("HOOKS", sized(300, 20_000));
     let kills = number("KILLS", sized(2, 10));
     let server = server_with(&["hooks.fifo"]).await;
     let dice = Mutex::new(fastrand::Rng::with_seed(7));
@@ -89,7 +91,7 @@ async fn hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once() {
         })
         .collect();
     for kill in 1..=kills {
-        until("hooks are accepted", || {
+        until("hooks are accepted", async || {
             accepted.load(Ordering::Relaxed) > kill * hooks / (kills + 1)
         })
         .await;
@@ -104,7 +106,7 @@ async fn hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once() {
     for sender in senders {
         sender.await.unwrap();
     }
-    let is_there = || server.messages("hooks.fifo").unwrap().len() >= hooks;
+    let is_there = async || server.messages("hooks.fifo").unwrap().len() >= hooks;
     until("every hook arrives", is_there).await;
     let once = (0..hooks).map(|event| (event, 1)).collect();
     assert!(
@@ -151,7 +153,7 @@ async fn assert_accepted_hooks_survive(under: &[&str]) {
 
     let service = Service::start(&workplace, &[]).await;
     assert_eq!(post(&client, &service.url, 1_000_000).await, Some(201));
-    until("what was accepted arrives", || {
+    until("what was accepted arrives", async || {
         let arrived = arrived(&server, "hooks.fifo");
         accepted.iter().all(|event| arrived.get(event) == Some(&1))
     })
@@ -190,7 +192,7 @@ async fn a_configuration_that_is_read_again_moves_what_waits_and_a_wrong_one_cha
     workplace.write("dispatcher.toml", &moved);
     signal(&service.child, "-HUP");
     service.says("configuration reloaded").await;
-    until("all hooks are in the new queue", || {
+    until("all hooks are in the new queue", async || {
         arrived(&server, "new.fifo").len() == 51
     })
     .await;
@@ -211,7 +213,7 @@ async fn a_sender_that_hangs_up_before_the_answer_has_its_hook_delivered_once() 
         );
         stream.write_all(request.as_bytes()).await.unwrap();
     }
-    until("all hooks are in the queue", || {
+    until("all hooks are in the queue", async || {
         arrived(&server, "hooks.fifo").len() == 50
     })
     .await;
@@ -220,7 +222,7 @@ async fn a_sender_that_hangs_up_before_the_answer_has_its_hook_delivered_once() 
         assert_eq!(post(&client, &service.url, event).await, Some(201));
     }
     assert_eq!(post(&client, &service.url, 50).await, Some(201));
-    until("the last one is there", || {
+    until("the last one is there", async || {
         arrived(&server, "hooks.fifo").contains_key(&50)
     })
     .await;
@@ -317,7 +319,7 @@ port = {gateway}
     let half = service.url.replace("github", "half");
     assert_eq!(post(&client, &half, 2).await, Some(201));
     let messages = || server.messages("hooks").unwrap();
-    until("both are in the queue", || messages().len() == 2).await;
+    until("both are in the queue", async || messages().len() == 2).await;
 
     let claim_of = |source: &str| {
         let mut messages = messages().into_iter();
@@ -344,13 +346,10 @@ port = {gateway}
     service.child.kill().await.unwrap();
     configure("redeem_grace_ms = 0");
     let _service = Service::start(&workplace, &[]).await;
-    let swept = async {
-        while redeem(&delivered).await.0 != 404 {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let swept = timeout(Duration::from_secs(30), swept).await;
-    swept.expect("the body of a delivered hook is deleted");
+    until("the body of a delivered hook is deleted", async || {
+        redeem(&delivered).await.0 == 404
+    })
+    .await;
     assert_eq!(
         redeem(&dead).await,
         (200, signed(2).0),
@@ -375,14 +374,10 @@ async fn a_hook_that_returns_to_its_own_source_ends_as_a_dead_letter() {
         let response = client.get(format!("{}{path}", service.admin)).send().await;
         response.unwrap().text().await.unwrap()
     };
-    let dead_lettered = async {
-        while !text("/v1/dlq").await.contains("HTTP 422") {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), dead_lettered)
-        .await
-        .unwrap();
+    until("the hook is dead-lettered", async || {
+        text("/v1/dlq").await.contains("HTTP 422")
+    })
+    .await;
     assert_eq!(
         text("/v1/hooks").await.matches(r#""received_at""#).count(),
         5

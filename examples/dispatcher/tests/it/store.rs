@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use crate::support::service::{Service, post, until};
+use crate::machine::reserve_slot;
+use crate::support::service::{Service, post};
 use crate::support::{Workplace, client, has, server_with, signal, sqs_sink};
+use crate::wait::{eventually, until};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, DispatchSettings, DueDelivery, Outbox as _};
 use dispatch_api::plugin::{Clock, HostServices};
@@ -15,13 +17,12 @@ use dispatcher::store::{Key, Location, NewHook, Settings, Sqlite, Store};
 use rusqlite::Connection;
 use sink_testkit::outbox::{OutboxFixture, play};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 
 struct InFile(Store, TempDir);
 
 impl InFile {
-    fn open(folder: TempDir) -> Self {
-        let store = open(&settings(&folder), &HostServices::new());
+    async fn open(folder: TempDir) -> Self {
+        let store = open(&settings(&folder), &HostServices::new()).await;
         Self(store, folder)
     }
 }
@@ -32,14 +33,14 @@ fn settings(folder: &TempDir) -> Settings {
     settings
 }
 
-fn open(settings: &Settings, services: &HostServices) -> Store {
-    loop {
-        // The thread of a store that was dropped ends soon.
-        match Sqlite::open(settings, services) {
-            Ok(store) => return Store::Sqlite(store),
-            Err(error) => assert!(error.contains("another dispatcher"), "{error}"),
-        }
-    }
+async fn open(settings: &Settings, services: &HostServices) -> Store {
+    reserve_slot();
+
+    // The thread of a store that was dropped holds the lock until it ends.
+    let store = eventually(async || {
+        Sqlite::open(settings, services).inspect_err(|error| has(error, "another dispatcher"))
+    });
+    Store::Sqlite(store.await)
 }
 
 fn hook(body: &str) -> NewHook {
@@ -74,13 +75,15 @@ impl OutboxFixture for InFile {
     async fn reopen(self) -> Option<Self> {
         let Self(store, folder) = self;
         drop(store);
-        Some(Self::open(folder))
+        Some(Self::open(folder).await)
     }
 }
 
 #[tokio::test]
 async fn the_store_is_an_outbox() {
-    let made = play(async || InFile::open(tempfile::tempdir().unwrap())).await;
+    reserve_slot();
+
+    let made = play(async || InFile::open(tempfile::tempdir().unwrap()).await).await;
     made.unwrap();
 }
 
@@ -100,10 +103,10 @@ async fn a_clock_that_went_back_delays_nothing_and_changes_no_order() {
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(hour * 3_600);
         HostServices::new().with_clock(Arc::new(Set(time)))
     };
-    let store = open(&settings(&folder), &at(500_001));
+    let store = open(&settings(&folder), &at(500_001)).await;
     store.keep(hook("first")).await.unwrap();
     drop(store);
-    let store = open(&settings(&folder), &at(500_000));
+    let store = open(&settings(&folder), &at(500_000)).await;
     store.keep(hook("second")).await.unwrap();
     assert_eq!(bodies(&due(&store).await), [&b"first"[..], b"second"]);
 }
@@ -111,7 +114,7 @@ async fn a_clock_that_went_back_delays_nothing_and_changes_no_order() {
 #[tokio::test]
 async fn the_log_shrinks_once_a_long_reader_is_gone() {
     let folder = tempfile::tempdir().unwrap();
-    let store = open(&settings(&folder), &HostServices::new());
+    let store = open(&settings(&folder), &HostServices::new()).await;
     let reader = Connection::open(folder.path().join("hooks.db")).unwrap();
     reader.execute_batch("BEGIN").unwrap();
     let count = reader.query_row("SELECT count(*) FROM hooks", [], |row| row.get(0));
@@ -123,7 +126,7 @@ async fn the_log_shrinks_once_a_long_reader_is_gone() {
     let log = || folder.path().join("hooks.db-wal").metadata().unwrap().len();
     assert!(log() > 12 << 20);
     drop(reader);
-    until("the log is truncated", || log() < 1 << 20).await;
+    until("the log is truncated", async || log() < 1 << 20).await;
 }
 
 #[tokio::test]
@@ -135,21 +138,14 @@ async fn every_spelling_of_a_path_locks_protects_and_monitors_the_same_file() {
         let path = spelling.replace("{}", folder.path().to_str().unwrap());
         let mut spelled = Settings::default();
         spelled.location = format!("sqlite:{path}").parse().unwrap();
-        let store = open(&spelled, &services);
+        let store = open(&spelled, &services).await;
 
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let second = Sqlite::open(&settings(&folder), &services);
         has(&second.unwrap_err(), "another dispatcher");
         std::fs::remove_file(file).unwrap();
-        let rejected = timeout(Duration::from_secs(60), async {
-            loop {
-                match store.keep(hook("lost")).await {
-                    Ok(_) => sleep(Duration::from_millis(50)).await,
-                    Err(error) => break error.to_string(),
-                }
-            }
-        });
-        has(&rejected.await.expect(spelling), "deleted or moved");
+        let error = eventually(async || store.keep(hook("lost")).await.err().ok_or(spelling)).await;
+        has(&error.to_string(), "deleted or moved");
     }
 }
 
@@ -180,7 +176,7 @@ async fn after_a_clean_shutdown_the_main_file_is_complete() {
         elsewhere.path().join("hooks.db"),
     )
     .unwrap();
-    assert_eq!(InFile::open(elsewhere).0.counts().pending, 1);
+    assert_eq!(InFile::open(elsewhere).await.0.counts().pending, 1);
 }
 
 #[tokio::test]
@@ -200,10 +196,10 @@ async fn a_backup_taken_under_load_is_restored_over_a_crashed_store() {
         }
     };
     let backup = async {
-        until("there are hooks to back up", || count() >= 20).await;
+        until("there are hooks to back up", async || count() >= 20).await;
         let (before, backup, after) = (count(), run("backup").await, count());
         assert_eq!(backup.status, 0, "{}", backup.stderr);
-        until("the log has later hooks", || count() > after + 5).await;
+        until("the log has later hooks", async || count() > after + 5).await;
         let saved: usize = backup.stdout.split(' ').nth(1).unwrap().parse().unwrap();
         assert!((before..=after + 1).contains(&saved), "{}", backup.stdout);
         saved
@@ -233,7 +229,7 @@ async fn a_backup_taken_under_load_is_restored_over_a_crashed_store() {
         .run(&["resume", "main", "--url", &service.admin])
         .await;
     let arrived = || server.messages("hooks").unwrap().len();
-    until("the saved hooks arrive", || arrived() == saved).await;
+    until("the saved hooks arrive", async || arrived() == saved).await;
 }
 
 #[tokio::test]
@@ -242,7 +238,11 @@ async fn a_failed_backup_or_restore_names_the_cause_and_changes_nothing() {
         Workplace::new("[store]\nurl = 'postgres://db.invalid/shop'\n[sinks.a]\nkind = '${UNSET}'");
     let mut settings = Settings::default();
     settings.location = Location::File(workplace.path("hooks.db"));
-    open(&settings, &HostServices::new()).close().await.unwrap();
+    open(&settings, &HostServices::new())
+        .await
+        .close()
+        .await
+        .unwrap();
     let before = std::fs::read(workplace.path("hooks.db")).unwrap();
     std::fs::write(workplace.path("truncated.db"), &before[..before.len() / 2]).unwrap();
     workplace.write("empty.db", "");

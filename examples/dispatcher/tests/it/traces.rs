@@ -2,8 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::support::service::{Service, config, free_port, signed, until};
+use crate::machine::free_port;
+use crate::support::service::{Service, config, signed};
 use crate::support::{self, Workplace, hooks, one_queue, server_with, sqs_sink};
+use crate::wait::until;
 use axum::Json;
 use axum::routing::post;
 use dispatch_api::message::Message;
@@ -52,7 +54,7 @@ async fn a_trace_leads_from_the_sender_over_each_attempt_to_the_queue() {
         .header("tracestate", "yard=t61");
     assert_eq!(request.body(body).send().await.unwrap().status(), 201);
 
-    until("all spans are exported", || {
+    until("all spans are exported", async || {
         spans.lock().unwrap().len() == 3
     })
     .await;

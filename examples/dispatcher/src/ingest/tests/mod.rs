@@ -21,6 +21,7 @@ use tempfile::TempDir;
 use super::Ingest;
 use super::quarantine::Release;
 use crate::config::Config;
+use crate::machine::reserve_slot;
 use crate::model::{Filter, Order, QuarantinedRequest};
 use crate::store::{Location, Settings, Sqlite, Store};
 
@@ -45,14 +46,17 @@ fn config(text: &str) -> Config {
     // A durable sink, so that the routes cause no warning. Nothing is delivered to it.
     let text = format!(
         "http.public_url = 'https://hooks.example.com/'
-         sinks.main = {{ kind = 'sqs', queue_url = 'http://127.0.0.1:9/1/hooks', region = 'us-east-1' }}
+         sinks.main = {{ kind = 'sqs', queue_url = 'http://127.0.0.1:9/1/hooks', region = 'us-east-1', access_key_id = 'test', secret_access_key = 'test' }}
          {text}"
     );
-    Config::parse(&text, &Registry::linked().unwrap(), HostServices::new()).unwrap()
+    let services = HostServices::new().with_environment(|_| None);
+    Config::parse(&text, &Registry::linked().unwrap(), services).unwrap()
 }
 
 impl Host {
     fn new(text: &str) -> Self {
+        reserve_slot();
+
         let clock = Arc::new(Seconds(NOW.into()));
         let services = HostServices::new().with_clock(Arc::<Seconds>::clone(&clock));
         let folder = tempfile::tempdir().unwrap();

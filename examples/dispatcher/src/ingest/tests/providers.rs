@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{Host, NOW, Release, assert_response, config};
 use crate::ingest::providers;
+use crate::test_size::sized;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -98,9 +99,12 @@ fn every_provider_has_vectors_for_its_hooks_and_handshakes() {
 
 #[tokio::test]
 async fn good_tampered_stale_and_duplicate_hooks_are_told_apart() {
-    for (name, vectors) in &vectors() {
-        let host = Host::new(&vectors.provider(name, "reject"));
-        let mut stored = 0;
+    let vectors = vectors();
+    let sources = vectors.iter().map(|(name, it)| it.provider(name, "reject"));
+    let host = Host::new(&sources.collect::<String>());
+
+    let mut stored = 0;
+    for (name, vectors) in &vectors {
         for hook in &vectors.hooks {
             host.set_time(NOW);
             assert_eq!(
@@ -162,7 +166,7 @@ async fn handshakes_get_their_response_and_are_never_stored() {
 
 #[tokio::test]
 async fn hooks_quarantined_under_a_wrong_key_are_released_a_day_later() {
-    for (name, vectors) in &vectors() {
+    for (name, vectors) in vectors().iter().step_by(sized(4, 1)) {
         let (key, wrong) = crate::ingest::fuzz::any_key(name);
         let corrected = vectors.provider(name, "quarantine");
         let host = Host::new(&corrected.replace(vectors.keys[key].as_str().unwrap(), wrong));

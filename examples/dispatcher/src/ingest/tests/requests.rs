@@ -1,6 +1,5 @@
 use std::convert::Infallible;
 use std::io::Write as _;
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -11,9 +10,9 @@ use futures_util::stream;
 use hyper::Request;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
 
 use super::{Host, assert_response};
+use crate::wait::until;
 
 const SHOP: &str = "
     [tenants.acme]
@@ -154,12 +153,10 @@ async fn a_full_backlog_stops_only_its_tenant() {
             "accepted",
         );
     }
-    let counted = async {
-        while host.ingest.0.store.backend().backlog_bytes("acme") < 25_000 {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), counted).await.unwrap();
+    until("the backlog is counted", async || {
+        host.ingest.0.store.backend().backlog_bytes("acme") >= 25_000
+    })
+    .await;
     let response = host.post("acme/shop?token=right", &body).await;
     assert_response(
         &response,

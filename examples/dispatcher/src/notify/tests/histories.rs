@@ -183,7 +183,7 @@ fn check_convergence(world: &mut World) {
 #[test]
 fn every_history_gives_each_sink_a_true_and_complete_account() {
     let histories = std::env::var("NOTIFY_HISTORIES");
-    let histories = histories.map_or(sized(15, 100), |count| count.parse().unwrap());
+    let histories = histories.map_or(sized(6, 100), |count| count.parse().unwrap());
     let (mut resolved, mut risen, mut of_store, mut in_doubt) = (0, 0, 0, 0);
     for seed in 0..histories {
         let _report = scopeguard::guard_on_unwind((), |()| print_seed(seed));

@@ -15,6 +15,7 @@ use super::watch::Book;
 use crate::status::Level::{self, Critical, Warning};
 use crate::status::Problem;
 use crate::status::ProblemKind::{self as Kind, *};
+use crate::test_size::sized;
 
 fn problem(kind: Kind, level: Level) -> Problem {
     of_file("app", kind, level)
@@ -285,7 +286,7 @@ fn one_broken_tenant_does_not_silence_twenty_more_however_often_they_fail() {
 
 #[test]
 fn a_hundred_tenants_that_fail_one_by_one_cause_few_notifications() {
-    for (seconds_apart, expected) in [(1, 3), (70, 9)] {
+    for (seconds_apart, expected) in sized(vec![(1, 3)], vec![(1, 3), (70, 9)]) {
         let mut world = World::new(1);
         // Each tenant is failing at first, and then down.
         for down in 0..100 {

@@ -184,7 +184,11 @@ mod tests {
                 );
             }
             text += "[sources]";
-            let config = Config::parse(&text, &Registry::linked().unwrap(), HostServices::new());
+            let config = Config::parse(
+                &text,
+                &Registry::linked().unwrap(),
+                HostServices::new().with_environment(|_| None),
+            );
             config.unwrap().definitions.routes.sinks.clone()
         };
         for (active, own, is_taken) in [
@@ -207,7 +211,11 @@ mod tests {
     #[tokio::test]
     async fn the_sinks_are_compared_again_only_after_the_active_ones_have_changed() {
         let text = "sinks.new = { kind = 'http', url = 'https://example.com/' }\n[sources]";
-        let config = Config::parse(text, &Registry::linked().unwrap(), HostServices::new());
+        let config = Config::parse(
+            text,
+            &Registry::linked().unwrap(),
+            HostServices::new().with_environment(|_| None),
+        );
         let file = config.unwrap().definitions.routes.sinks.clone();
         let (state, cache) = (Arc::<RouterState>::default(), RenameCache::default());
         let activate = |id: RouteId, name: &str| {

@@ -40,12 +40,13 @@ use self::checker::Violation;
 use self::history::{Counts, History};
 use self::scenario::Scenario;
 use super::node::lock;
+use crate::test_size::sized;
 
 const THREADS: usize = 2;
 
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
-        return 0..crate::test_size::sized(20, 200);
+        return 0..sized(4, 200);
     };
     let parse = |text: &str| text.parse().expect("SIMULATION_SEEDS must be N or N..M");
     match text.split_once("..") {
@@ -145,7 +146,7 @@ fn every_seed_holds_the_invariants() {
 
 #[test]
 fn seeds_that_once_found_a_fault_pass() {
-    for seed in [
+    let seeds = [
         81_236,  // A canary's file takes a tenant from the API, with the same sinks.
         81_320,  // A canary cannot load a tenant that the other nodes serve in strict order.
         81_371,  // The API takes a tenant that has a backlog in a canary's lane.
@@ -171,7 +172,9 @@ fn seeds_that_once_found_a_fault_pass() {
         246_115, // The node that runs a transfer cannot load its tenant.
         251_444, // An embedder without a canary's tenant has the destination of its trial lane.
         251_915, // A removed route returns with a sink that has become ordered meanwhile.
-    ] {
+    ];
+
+    for seed in seeds.into_iter().step_by(sized(5, 1)) {
         let scenario = Scenario {
             page_len: None,
             ..Scenario::draw(seed)

@@ -213,7 +213,7 @@ mod tests {
             };
             Vec::from_iter((0..count).map(sink))
         };
-        for case in 0..4_000 {
+        for case in 0..crate::test_size::sized(500, 4_000) {
             let (old, new, is_stored) = (list(), list(), case % 2 == 0);
             let found = match is_stored {
                 true => Pairing::of_stored(&old, &new),

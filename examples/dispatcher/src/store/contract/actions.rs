@@ -4,11 +4,12 @@ use futures_util::future::try_join_all;
 use serde_json::json;
 
 use super::fixture::{
-    Fixture, HOUR, ORDERED, dead, delivered, eventually, filter, hook, hook_of, ids, new_id, retry,
+    Fixture, HOUR, ORDERED, dead, delivered, filter, hook, hook_of, ids, new_id, retry,
 };
 use crate::model::{
     Backlog, Filter, NewReplay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
 };
+use crate::wait::until;
 
 on_both_stores!(
     a_pause_survives_a_restart_and_a_probe_passes_it,
@@ -144,7 +145,7 @@ async fn dead_lettering_takes_the_matches_that_are_not_in_flight(store: Fixture)
     );
 
     store.dead_letter(&Filter::default(), None).await.unwrap();
-    eventually("the empty sink reports no lag", async || {
+    until("the empty sink reports no lag", async || {
         let sinks = store.overview().await.unwrap().sinks;
         sinks.iter().all(|sink| sink.oldest_due.is_none())
     })
@@ -188,7 +189,7 @@ async fn a_blocked_key_is_visible_until_its_head_is_dead_lettered(mut store: Fix
     assert!(key.key.contains("order-1"), "{key:?}");
     let blocked = store.deliveries(queued[1]).await.remove(0);
     assert_eq!((blocked.blocked_by, blocked.due_at), (Some(head), None));
-    eventually("the sink reports the key", async || {
+    until("the sink reports the key", async || {
         let sinks = store.overview().await.unwrap().sinks;
         sinks.iter().any(|sink| sink.blocked_keys == 1)
     })

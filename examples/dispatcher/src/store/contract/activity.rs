@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use dispatch_api::dispatch::End;
 use dispatch_api::{Outcome, SinkError};
 
-use super::fixture::{Fixture, HOUR, dead, delivered, eventually, hook, hook_of, retry};
+use super::fixture::{Fixture, HOUR, dead, delivered, hook, hook_of, retry};
 use crate::model::{BreakerId, Cutoff, Life, OutageCause, Period, Rejection, Tenant};
+use crate::wait::until;
 
 on_both_stores!(
     series_survive_a_restart_age_and_expire,
@@ -64,7 +65,7 @@ async fn series_survive_a_restart_age_and_expire(mut store: Fixture) {
     store.add_ended(hook(), dead()).await;
     store.record_rejection(wrong_secret("acme"), None);
     store.restart(|_| {}).await;
-    eventually("the overview has the last hour", async || {
+    until("the overview has the last hour", async || {
         let overview = store.overview().await.unwrap();
         let delivered = overview.sinks.iter().flat_map(|sink| &sink.delivered);
         overview.accepted.iter().sum::<u32>() == 3 && delivered.sum::<u32>() == 2
@@ -109,7 +110,7 @@ async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixtur
     };
     let throttle = SinkError::retry_after(HOUR, Outcome::NotStored, "SlowDown", "");
     store.add_ended(hook(), End::Retry(HOUR, throttle)).await;
-    eventually("the sink is throttled", async || {
+    until("the sink is throttled", async || {
         let overview = store.overview().await.unwrap();
         overview.sinks[0].is_throttled(overview.now)
     })

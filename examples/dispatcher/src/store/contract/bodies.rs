@@ -2,9 +2,10 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, eventually, hook_of};
+use super::fixture::{Fixture, hook_of};
 use crate::database::values;
 use crate::model::HookQuery;
+use crate::wait::until;
 
 on_both_stores!(a_compressible_body_keeps_its_content_and_size);
 
@@ -25,7 +26,7 @@ async fn a_compressible_body_keeps_its_content_and_size(mut store: Fixture) {
     if store.cluster().is_none() {
         assert!(found[0].stored_size < 2_000, "{}", found[0].stored_size);
     }
-    eventually("the quota counts the original size", async || {
+    until("the quota counts the original size", async || {
         store.prune().await.unwrap();
         store.backlog_bytes("acme") == body.len() as u64
     })

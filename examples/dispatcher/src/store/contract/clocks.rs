@@ -13,11 +13,12 @@ use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::time::Instant;
 
 use super::fixture::{
-    Fixture, HOUR, NO_LIMITS, delivered, eventually, hook, request_of, retry, transient, with_key,
+    Fixture, HOUR, NO_LIMITS, delivered, hook, request_of, retry, transient, with_key,
 };
 use super::swaps::named;
 use crate::model::QuarantineLimits;
 use crate::store::{Kept, Store};
+use crate::wait::until;
 
 on_both_stores!(a_slow_clock_and_its_correction_age_nothing);
 
@@ -46,7 +47,7 @@ impl Slow {
         self.0.store(days, Ordering::Relaxed);
         let earliest = (self.now() - HOUR).duration_since(SystemTime::UNIX_EPOCH);
         let earliest = earliest.unwrap().as_millis() as i64;
-        eventually("the store follows", async || {
+        until("the store follows", async || {
             store.overview().await.unwrap().now > earliest
         })
         .await;
@@ -96,7 +97,7 @@ async fn expect_retries(store: &Fixture) {
         }))
     };
     let before = attempts().await;
-    eventually("the deliveries fail", async || {
+    until("the deliveries fail", async || {
         // Ends their backoff.
         store.set_paused("main", false).await.unwrap();
         let after = attempts().await;

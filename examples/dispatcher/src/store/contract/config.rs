@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 
-use super::fixture::{Fixture, eventually, spec, stored};
+use super::fixture::{Fixture, spec, stored};
 use crate::model::Stored::{Deleted, Present, Unreadable};
 use crate::model::{ConfigKey, Expect, Revision};
+use crate::wait::until;
 
 on_both_stores!(
     a_write_happens_only_if_its_expectation_is_met,
@@ -82,7 +83,7 @@ async fn a_follower_misses_no_concurrent_write(store: Fixture) {
         }
     });
     let (mut revision, mut seen) = (Revision::default(), BTreeMap::new());
-    let follower = eventually("every write is seen", async || {
+    let follower = until("every write is seen", async || {
         let changes = store.config_changes(revision).await.unwrap();
         assert_eq!(changes.is_snapshot, revision == Revision::default());
         revision = changes.revision;

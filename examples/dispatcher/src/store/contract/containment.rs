@@ -14,13 +14,14 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::fixture::{
-    Fixture, HOUR, NO_LIMITS, dead, delivered, eventually, filter, hook, hook_of, new_id,
-    request_of, retry, transient,
+    Fixture, HOUR, NO_LIMITS, dead, delivered, filter, hook, hook_of, new_id, request_of, retry,
+    transient,
 };
 use super::swaps::named;
 use crate::database::values;
 use crate::model::{NewReplay, QuarantineLimits, Quarantined, ReplayKind, ReplayStart};
 use crate::store::newest::MAX_RETRIES_READ;
+use crate::wait::until;
 
 on_both_stores!(
     good_hooks_pass_a_run_of_poison_hooks,
@@ -34,19 +35,27 @@ on_both_stores!(
     dead_letters_leave_other_tenants_some_history,
 );
 
-/// Fails the hooks whose body is `poison`, and counts the requests and the successes.
+/// Fails the hooks whose body is `poison`, and counts the requests.
 #[derive(Debug, Default)]
-struct Picky(Mutex<(usize, usize)>);
+struct Picky(Mutex<Requests>);
+
+#[derive(Debug, Default)]
+struct Requests {
+    total: usize,
+    successes: usize,
+    until_last_success: usize,
+}
 
 #[async_trait]
 impl Sink for Picky {
     async fn deliver(&self, hook: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
         let mut counts = self.0.lock().unwrap();
-        counts.0 += 1;
+        counts.total += 1;
         if **hook.body() == *b"poison" {
             return Err(transient());
         }
-        counts.1 += 1;
+        counts.successes += 1;
+        counts.until_last_success = counts.total;
         Ok(Receipt::new())
     }
 
@@ -92,9 +101,9 @@ async fn expect_good_hooks(store: &Fixture, count: usize) {
     );
     tokio::select! {
         _ = dispatcher.run(Stop::new()) => unreachable!("it was not stopped"),
-        () = eventually("the good hooks arrive", async || sink.0.lock().unwrap().1 == count) => {}
+        () = until("the good hooks arrive", async || sink.0.lock().unwrap().successes == count) => {}
     }
-    let (requests, _) = *sink.0.lock().unwrap();
+    let requests = sink.0.lock().unwrap().until_last_success;
     assert!(requests < 500, "{requests} requests");
 }
 
@@ -220,7 +229,7 @@ async fn dead_letters_leave_other_tenants_some_history(mut store: Fixture) {
     for _ in 0..30 {
         store.add_ended(large("acme"), dead()).await;
     }
-    eventually("the backlog is counted", async || {
+    until("the backlog is counted", async || {
         store.backlog_bytes("acme") == 6_000_000
     })
     .await;
@@ -244,7 +253,7 @@ async fn the_retries_of_a_paused_tenant_do_not_age_its_sink(store: Fixture) {
             .iter()
             .any(|sink| sink.counts.scheduled == 1 && sink.oldest_due.is_some())
     };
-    eventually("the retry has an age", &has_age).await;
+    until("the retry has an age", &has_age).await;
     store.set_tenant_paused("acme", true).await.unwrap();
     assert!(!has_age().await);
 }

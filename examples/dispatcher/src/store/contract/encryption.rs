@@ -1,8 +1,9 @@
 //! Encryption of stored secrets.
 
-use super::fixture::{Fixture, eventually, keys, spec};
+use super::fixture::{Fixture, keys, spec};
 use crate::model::Stored::{Present, Unreadable};
 use crate::model::{ConfigKey, Revision};
+use crate::wait::until;
 
 on_both_stores!(
     secrets_are_encrypted_and_rotated_and_need_their_key,
@@ -14,7 +15,7 @@ async fn restart_with(store: &mut Fixture, numbers: &[u8]) {
         .restart(|settings| settings.secrets_keys = keys(numbers))
         .await;
     let unfinished = "SELECT 1 FROM encryption WHERE needs_scrub = 1";
-    eventually("the key has changed", async || {
+    until("the key has changed", async || {
         store.rows(unfinished).await.is_empty()
     })
     .await;

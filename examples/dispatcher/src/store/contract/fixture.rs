@@ -10,14 +10,15 @@ use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, Outcome, Receipt, SinkError};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
 use crate::database::{Database as _, Row, Statement, Value};
+use crate::machine::reserve_slot;
 use crate::model::{
     ConfigKey, DeliveryRecord, Expect, Filter, QuarantineEntry, QuarantineLimits,
     QuarantinedRequest, Revision, Spec, Stored,
 };
 use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, SecretsKeys, Settings, Store};
+use crate::wait::until;
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 /// A sink with `ordered = true`, keyed by the body's field `key`.
@@ -47,6 +48,8 @@ impl Deref for Fixture {
 
 impl Fixture {
     pub(super) async fn sqlite() -> Self {
+        reserve_slot();
+
         let folder = tempfile::tempdir().unwrap();
         Self::open(Location::File(folder.path().join("hooks.db")), Some(folder)).await
     }
@@ -149,7 +152,7 @@ impl Fixture {
     /// Claims what is due, which must be exactly `count` deliveries.
     pub(super) async fn claim(&self, count: usize) -> Vec<DueDelivery<Key>> {
         let mut due = Vec::new();
-        eventually("the expected deliveries are due", async || {
+        until("the expected deliveries are due", async || {
             let key = OrderingKey::json("key");
             let mut claim =
                 Claim::new(&DispatchSettings::default()).with_strict_order(ORDERED, Some(key));
@@ -185,23 +188,15 @@ impl Fixture {
             scheduled,
             dead,
         };
-        eventually(&format!("{expected:?}"), async || self.counts() == expected).await;
+        until(&format!("{expected:?}"), async || self.counts() == expected).await;
     }
 
     pub(super) async fn expect_deleted(&self, id: EnvelopeId) {
-        eventually("the hook is deleted", async || {
+        until("the hook is deleted", async || {
             self.prune().await.unwrap();
             self.hook(id).await.unwrap().is_none()
         })
         .await;
-    }
-}
-
-pub(super) async fn eventually(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_true().await {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        sleep(Duration::from_millis(2)).await;
     }
 }
 

@@ -10,12 +10,13 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::fixture::{Fixture, dead, delivered, eventually, filter, hook, hook_of, ids, new_id};
+use super::fixture::{Fixture, dead, delivered, filter, hook, hook_of, ids, new_id};
 use super::routes::{Serving, sinks, source};
 use crate::model::{
     DeliveryState, Filter, Lives as _, NewHook, NewReplay, Replay, ReplayChange, ReplayKind,
     ReplayStart, ReplayState,
 };
+use crate::wait::until;
 
 on_both_stores!(
     a_replay_repeats_each_delivery_in_its_range_once_despite_a_pause_and_a_restart,
@@ -79,7 +80,7 @@ async fn run(store: &Fixture, end: End) -> Outcome {
         .await
         .unwrap();
     let mut sent = Vec::new();
-    let deliver = eventually("the replay comes to rest", async || {
+    let deliver = until("the replay comes to rest", async || {
         let replay = newest().await;
         let mut claim = Claim::new(&DispatchSettings::default());
         store.store.claim(&mut claim).await.unwrap();
@@ -112,7 +113,7 @@ async fn replay(store: &Fixture, fields: Value) -> Outcome {
 /// Replays one entry without claiming. Without routes, a claim could take it before it has moved.
 async fn queue(store: &Fixture, fields: Value) {
     let id = start(store, fields).await.id;
-    let queued = eventually("the entry is queued", async || {
+    let queued = until("the entry is queued", async || {
         store.replay(&id).await.unwrap().unwrap().is_listed
             && store.rows("SELECT 1 FROM replay_entries").await.is_empty()
     });
@@ -222,7 +223,7 @@ async fn a_replay_queues_no_more_than_its_sink_takes_uses_no_quota_and_can_be_ca
         for count in [1, 1] {
             store.settle(store.claim(count).await, delivered()).await;
         }
-        eventually("two more are queued", async || entries().await == 1).await;
+        until("two more are queued", async || entries().await == 1).await;
         sleep(Duration::from_millis(300)).await;
     };
     tokio::select! {
@@ -234,7 +235,7 @@ async fn a_replay_queues_no_more_than_its_sink_takes_uses_no_quota_and_can_be_ca
         .await;
     store.expect_counts(3, 0, 0).await;
     let backlog = "SELECT CAST(coalesce(sum(bytes), 0) AS bigint) AS bytes FROM backlog_bytes";
-    eventually("only the live hook counts", async || {
+    until("only the live hook counts", async || {
         store.prune().await.unwrap();
         store.rows(backlog).await[0].get::<i64>("bytes").unwrap() == 700
     })

@@ -6,11 +6,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::fixture::{
-    Fixture, HOUR, NO_LIMITS, eventually, filter, hook, hook_of, new_id, request_of, with_key,
+    Fixture, HOUR, NO_LIMITS, filter, hook, hook_of, new_id, request_of, with_key,
 };
 use crate::model::{
     Filter, Kept, NewHook, NewReplay, Order, QuarantineLimits, Quarantined, ReplayKind, ReplayStart,
 };
+use crate::wait::until;
 
 on_both_stores!(
     a_flood_stops_at_each_limit,
@@ -78,7 +79,7 @@ async fn entries_are_listed_deleted_and_expired(store: Fixture) {
         ..NO_LIMITS
     };
     store.quarantine(request_of(&hook()), &brief).await.unwrap();
-    eventually("the entry expires", async || {
+    until("the entry expires", async || {
         store.prune().await.unwrap();
         store.quarantine_usage().await.unwrap().len() == 2
     })

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{Fixture, HOUR, dead, delivered, eventually, hook, retry, with_key};
+use super::fixture::{Fixture, HOUR, dead, delivered, hook, retry, with_key};
 use crate::model::Filter;
 use crate::store::Kept;
+use crate::wait::until;
 
 on_both_stores!(
     a_hook_stays_until_it_is_both_old_and_finished,
@@ -83,7 +84,7 @@ async fn the_retention_of_a_body_counts_from_its_delivery(mut store: Fixture) {
     let delivered_at = Instant::now();
     store.settle(store.claim(1).await, delivered()).await;
     store.expect_deleted(id).await;
-    eventually("the body expires", async || {
+    until("the body expires", async || {
         assert!(store.bodies_to_delete(HOUR).await.unwrap().is_empty());
         store.bodies_to_delete(Duration::ZERO).await.unwrap() == ["acme/1"]
     })

@@ -12,12 +12,13 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::fixture::{
-    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, new_id, retry, transient, with_key,
+    Fixture, HOUR, ORDERED, delivered, hook_of, ids, new_id, retry, transient, with_key,
 };
 use super::swaps::Endpoint;
 use crate::model::{ConfigKey, Kept};
 use crate::routing::{Change, PAGE};
 use crate::store::{Key, Store};
+use crate::wait::until;
 
 on_both_stores!(
     renamed_sinks_keep_their_backlog_and_pause_across_a_restart,
@@ -93,7 +94,7 @@ async fn transfers(store: &Fixture) -> usize {
 }
 
 async fn until_moved(store: &Fixture) {
-    eventually("all transfers end", async || transfers(store).await == 0).await;
+    until("all transfers end", async || transfers(store).await == 0).await;
 }
 
 /// The ids of their sinks.
@@ -163,7 +164,7 @@ async fn a_failed_head_stays_ahead_of_its_key(store: Fixture) {
     let second = store.add(hook("b")).await;
     router.reload(source("github", "ordered=3")).await;
     let third = store.add(hook(ORDERED)).await;
-    eventually("the second hook moves", async || {
+    until("the second hook moves", async || {
         transfers(&store).await;
         store.deliveries(second).await[0].sink == ORDERED
     })
@@ -332,7 +333,7 @@ async fn a_requeued_delivery_leaves_a_paused_former_sink_after_a_restart(mut sto
 
     store.restart(|_| {}).await;
     let _router = Serving::start(&store.store, swapped()).await;
-    eventually("no marker is left", async || {
+    until("no marker is left", async || {
         store.router().step_now().await;
         store.rows("SELECT 1 FROM requeued").await.is_empty()
     })

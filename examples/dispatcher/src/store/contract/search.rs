@@ -7,8 +7,9 @@ use dispatch_api::message::EnvelopeId;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, eventually, filter, hook_of, new_id, with_key};
+use super::fixture::{Fixture, filter, hook_of, new_id, with_key};
 use crate::model::{HookQuery, NewHook};
+use crate::wait::until;
 
 on_both_stores!(
     the_index_changes_what_a_search_reads_but_not_what_it_finds,
@@ -69,7 +70,7 @@ async fn search(store: &Fixture, mut query: HookQuery) -> Results {
 
 async fn index(store: &Fixture, blocks: usize) {
     for _ in 0..blocks {
-        eventually("a block is indexed", async || {
+        until("a block is indexed", async || {
             store.extend_index().await.unwrap()
         })
         .await;

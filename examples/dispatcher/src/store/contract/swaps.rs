@@ -23,11 +23,12 @@ use serde_json::{Map, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{Fixture, HOUR, eventually, hook_of, new_id};
+use super::fixture::{Fixture, HOUR, hook_of, new_id};
 use super::routes::Serving;
 use crate::model::{ConfigKey, Expect, Revision, Selection};
 use crate::routing::Change;
 use crate::store::{NewHook, Store};
+use crate::wait::until;
 
 const SWAPS: usize = 6;
 const SWAPPED: &str = "acme";
@@ -262,7 +263,7 @@ async fn simulate(fixture: Fixture, seed: u64) {
     }
 
     for tenant in [SWAPPED, BYSTANDER] {
-        eventually(&story, async || {
+        until(&story, async || {
             let backlog = fixture.backlog_of(tenant, Some("github")).await;
             backlog.unwrap().pending == 0
         })
@@ -319,7 +320,7 @@ async fn an_unrouted_hook_that_no_sink_selects_is_stored_without_deliveries(stor
             &[UNROUTED],
         ))
         .await;
-    eventually("it is filtered", async || {
+    until("it is filtered", async || {
         store.deliveries(id).await.is_empty()
     })
     .await;
@@ -345,11 +346,11 @@ async fn pausing_a_tenant_recalls_the_deliveries_claimed_ahead(store: Fixture) {
         store.add(hook_of(tenant, "github", "1", &["main"])).await;
     }
     let claimed = async |tenant: &str| store.backlog_of(tenant, None).await.unwrap().in_flight;
-    eventually("both are claimed", async || {
+    until("both are claimed", async || {
         claimed(SWAPPED).await >= 3 && claimed(BYSTANDER).await >= 3
     })
     .await;
     store.set_tenant_paused(SWAPPED, true).await.unwrap();
-    eventually("one is released", async || claimed(SWAPPED).await == 0).await;
+    until("one is released", async || claimed(SWAPPED).await == 0).await;
     assert!(claimed(BYSTANDER).await >= 2);
 }

@@ -8,10 +8,11 @@ use dispatch_api::dispatch::End;
 use futures_util::future::join_all;
 
 use super::fixture::{
-    Fixture, HOUR, NO_LIMITS, ORDERED, dead, delivered, eventually, hook_of, new_id, request_of,
-    retry, with_key,
+    Fixture, HOUR, NO_LIMITS, ORDERED, dead, delivered, hook_of, new_id, request_of, retry,
+    with_key,
 };
 use crate::model::{Cutoff, Erased, Filter, Kept};
+use crate::wait::until;
 
 on_both_stores!(
     an_erased_tenant_leaves_nothing_behind,
@@ -127,7 +128,7 @@ async fn erasing_loses_no_concurrent_hook_of_another_tenant(mut store: Fixture) 
 
 async fn the_backlog_size_follows_the_deliveries(mut store: Fixture) {
     let expect = async |store: &Fixture, tenant, bytes| {
-        eventually(&format!("{tenant} has {bytes} bytes"), async || {
+        until(&format!("{tenant} has {bytes} bytes"), async || {
             store.prune().await.unwrap();
             store.backlog_bytes(tenant) == bytes
         })

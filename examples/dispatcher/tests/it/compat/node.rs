@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,13 +9,13 @@ use reqwest::{Client, RequestBuilder};
 use serde::Deserialize;
 use serde_json::Value;
 use sink_testkit::sqs::SqsServer;
-use tokio::time::{Instant, sleep};
 
 use super::json::has_values;
 use super::{data_path, read};
 use crate::support::postgres::Database;
 use crate::support::service::Service;
 use crate::support::{Workplace, client, server_with};
+use crate::wait::eventually;
 
 /// The contents of a fixture.
 #[derive(Deserialize)]
@@ -92,38 +91,30 @@ impl Node {
             .unwrap()
             .execute_batch(&read(&format!("stores/{fixture}/store.sql")))
             .unwrap();
-        let run = |arguments: &[&str]| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_dispatcher"));
-            let output = command
-                .args(arguments)
-                .current_dir(workplace.path(""))
-                .output()
-                .unwrap();
-            (
-                output.status.success(),
-                String::from_utf8(output.stderr).unwrap(),
-            )
+        let run = async |arguments: &[&str]| {
+            let ran = workplace.run(arguments).await;
+            (ran.status == 0, ran.stderr)
         };
         let restore = ["restore", "--store", &database.url, "backup.db"];
         let sql = async |sql| database.client.batch_execute(sql).await.unwrap();
 
         sql("ALTER TABLE dispatch.deliveries ADD CONSTRAINT broken CHECK (state <> 0)").await;
-        assert!(!run(&restore).0);
+        assert!(!run(&restore).await.0);
         let config = format!(
             "store.url = '{}'\nsinks.log.kind = 'log'\n[sources]",
             database.url
         );
         workplace.write("dispatcher.toml", &config);
-        let (_, error) = run(&["serve", "--config", "dispatcher.toml"]);
+        let (_, error) = run(&["serve", "--config", "dispatcher.toml"]).await;
         assert!(
             error.contains("restore into it has not finished"),
             "{error}"
         );
 
         sql("ALTER TABLE dispatch.deliveries DROP CONSTRAINT broken").await;
-        let (is_restored, error) = run(&restore);
+        let (is_restored, error) = run(&restore).await;
         assert!(is_restored, "{error}");
-        let (_, error) = run(&restore);
+        let (_, error) = run(&restore).await;
         assert!(error.contains("is not empty"), "{error}");
         assert!(!error.contains("no node starts"), "{error}");
         let mut node = Self::start(fixture, workplace, &database.url).await;
@@ -215,17 +206,5 @@ fn remove_sequence_numbers(response: &mut Value) {
         .filter_map(Value::as_object_mut)
     {
         entry.remove("seq");
-    }
-}
-
-/// Retries a check for a minute, then fails with its last error.
-pub(crate) async fn eventually<T>(mut check: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        match check().await {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        sleep(Duration::from_millis(100)).await;
     }
 }

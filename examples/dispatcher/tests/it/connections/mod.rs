@@ -10,8 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use self::server::Cluster;
 use crate::support::postgres::connect;
-use crate::support::service::{Service, post, until};
+use crate::support::service::{Service, post};
 use crate::support::{Ran, Workplace, client, command_under, has, run, server_with, sqs_sink};
+use crate::wait::{HANG_TIMEOUT, until};
 
 const CHECK: [&str; 4] = ["check", "--live", "--config", "dispatcher.toml"];
 const SERVE: [&str; 3] = ["serve", "--config", "dispatcher.toml"];
@@ -39,7 +40,7 @@ async fn assert_delivers(url: &str) {
     let workplace = workplace(url, &sqs_sink(&sqs.queue_url("hooks")));
     let service = Service::start(&workplace, &[]).await;
     assert_eq!(post(&client(), &service.url, 1).await, Some(201));
-    until("the hook arrives", || {
+    until("the hook arrives", async || {
         sqs.messages("hooks").unwrap().len() == 1
     })
     .await;
@@ -168,14 +169,10 @@ async fn a_renewed_certificate_needs_no_restart() {
 
     drop(server);
     let _server = start_with_new_certificate().await;
-    let accepted = async {
-        while post(&client(), &service.url, 1).await != Some(201) {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), accepted)
-        .await
-        .expect("the node reconnects");
+    until("the node reconnects", async || {
+        post(&client(), &service.url, 1).await == Some(201)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -231,14 +228,12 @@ async fn a_transaction_pooler_is_rejected_and_its_sessions_stay_unchanged() {
         }
         install(&url).await;
         for command in [&CHECK[..], &SERVE] {
-            let ran = timeout(
-                Duration::from_secs(50),
-                workplace(&url, LOG_SINK).run(command),
-            )
-            .await
-            .unwrap();
+            let ran = timeout(HANG_TIMEOUT, workplace(&url, LOG_SINK).run(command))
+                .await
+                .unwrap();
             assert_eq!(ran.status, 1);
             has(&ran.stderr, "transaction pooler, such as PgBouncer");
+            assert!(!ran.stderr.contains("waiting up to"), "{}", ran.stderr);
         }
         for application in &applications {
             application.batch_execute("BEGIN").await.unwrap();

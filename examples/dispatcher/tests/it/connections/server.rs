@@ -6,8 +6,9 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
-use crate::support::service::{free_port, until};
+use crate::machine::{free_port, reserve_slot};
 use crate::support::{Ran, postgres};
+use crate::wait::until;
 
 /// The servers do not run as root.
 const NOBODY: u32 = 65_534;
@@ -28,6 +29,8 @@ pub(crate) struct Server {
 impl Cluster {
     /// Panics outside of `scripts/with_postgres.sh`, which locates the server's programs.
     pub(crate) fn create() -> Self {
+        reserve_slot();
+
         postgres::server();
         let folder = tempfile::tempdir().unwrap();
         if geteuid().is_root() {
@@ -96,7 +99,7 @@ impl Cluster {
         let mut shell = self.shell(&format!("exec {command}"));
         let child = shell.stderr(log.reopen().unwrap()).spawn().unwrap();
         let server = std::cell::RefCell::new(Server { child, stop, port });
-        until(command, || {
+        until(command, async || {
             let status = server.borrow_mut().child.try_wait().unwrap();
             let log = std::fs::read_to_string(&log).unwrap();
             assert_eq!(status, None, "{command}: {log}");

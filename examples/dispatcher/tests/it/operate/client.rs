@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Api, serve_with};
-use crate::support::service::{Service, post, until};
+use crate::support::service::{Service, post};
 use crate::support::stores::on_both_stores;
 use crate::support::{self, CANARY, Ran, Workplace, has, run, server_with};
+use crate::wait::until;
 
 async fn a_failed_command_names_the_cause() {
     let server = server_with(&["hooks"]).await;
@@ -245,7 +246,10 @@ async fn a_replay_of_hooks_waits_for_each_of_their_deliveries() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn();
-        until("the delivery is retried", || requests.load(Relaxed) >= 12).await;
+        until("the delivery is retried", async || {
+            requests.load(Relaxed) >= 12
+        })
+        .await;
         status.store(last_status, Relaxed);
         let ran = Ran::from(child.unwrap().wait_with_output().await.unwrap());
         let replay = &ran.json_lines()[0];

@@ -12,6 +12,7 @@ use super::Api;
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres, store_url};
 use crate::support::{self, Workplace, has};
+use crate::wait::eventually;
 
 /// A file whose sink `main` has this path at a destination that treats each tenant by its name.
 async fn config(store: &str, path: &str, more: &str) -> String {
@@ -155,7 +156,7 @@ async fn the_status_names_the_limit_that_a_backlog_waits_for() {
     ] {
         let (_workplace, service) = start(&config(&store_url(), "shared", option).await).await;
         let api = Api(&service, support::client());
-        api.send("slow", 100).await;
+        api.while_paused(api.send("slow", 100)).await;
         has(
             api.problem("sink_limited").await["summary"]
                 .as_str()
@@ -169,10 +170,21 @@ async fn an_adaptive_limit_is_shown() {
     let config = config(&store_url(), "shared", "concurrency = 'auto'").await;
     let (_workplace, service) = start(&config).await;
     let api = Api(&service, support::client());
-    api.send("slow", 300).await;
-    let is_raised = |limit: &Value| limit.as_u64() > Some(8);
-    api.until_matches("/v1/sinks/main", "/concurrency", is_raised)
-        .await;
+
+    // The limit rises only while a backlog waits for it.
+    eventually(async || {
+        let sink = api.get("/v1/sinks/main").await;
+        if sink["concurrency"].as_u64() > Some(8) {
+            return Ok(());
+        }
+
+        if sink["waiting"].as_u64() < Some(20) {
+            api.while_paused(api.send("slow", 150)).await;
+        }
+        Err(sink)
+    })
+    .await;
+
     let metrics = api
         .1
         .get(format!("{}/metrics", service.admin))

@@ -2,7 +2,6 @@
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
@@ -11,6 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWriteExt as _, BufReader, 
 use tokio::time::timeout;
 
 use crate::support::{CANARY, Ran, Workplace, command, has, signal};
+use crate::wait::HANG_TIMEOUT;
 
 /// Returns the next line that contains `text`.
 async fn line_with(lines: &mut Lines<BufReader<impl AsyncRead + Unpin>>, text: &str) -> String {
@@ -22,7 +22,7 @@ async fn line_with(lines: &mut Lines<BufReader<impl AsyncRead + Unpin>>, text: &
             }
         }
     };
-    timeout(Duration::from_secs(120), found).await.expect(text)
+    timeout(HANG_TIMEOUT, found).await.expect(text)
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ mod trigger;
 
 use std::collections::HashSet;
 
-use crate::support::service::{self, Service, config_on, free_port, post, until};
+use crate::support::service::{self, Service, config_on, post};
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{self, CANARY, Ran, Workplace, has, run, server_with, sqs_sink};
 use dispatch_api::message::Message;
@@ -26,7 +26,9 @@ use serde_json::{Value, json};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 use tokio::time::{Duration, Instant, sleep};
 
+use crate::machine::free_port;
 use crate::test_size::sized;
+use crate::wait::{eventually, until};
 
 struct Api<'a>(&'a Service, Client);
 
@@ -60,6 +62,14 @@ impl Api<'_> {
         ran
     }
 
+    /// Runs `action` while the sink `main` is paused, so that it does not race with deliveries.
+    async fn while_paused<T>(&self, action: impl Future<Output = T>) -> T {
+        assert_eq!(self.post("/v1/sinks/main/pause", Value::Null).await.0, 200);
+        let output = action.await;
+        assert_eq!(self.post("/v1/sinks/main/resume", Value::Null).await.0, 200);
+        output
+    }
+
     /// Begins a replay, and returns its path.
     async fn replay(&self, replay: Value) -> String {
         let replay = self.post("/v1/replays", replay).await.1;
@@ -78,17 +88,14 @@ impl Api<'_> {
         pointer: &str,
         matches: impl Fn(&Value) -> bool,
     ) -> Value {
-        for _ in 0..1_000 {
-            let answer = self.get(path).await;
-            if answer.pointer(pointer).is_some_and(&matches) {
-                return answer;
+        eventually(async || {
+            let response = self.get(path).await;
+            match response.pointer(pointer).is_some_and(&matches) {
+                true => Ok(response),
+                false => Err(format!("{path}{pointer} is not as expected: {response}")),
             }
-            sleep(Duration::from_millis(20)).await;
-        }
-        unreachable!(
-            "{path}{pointer} never has the expected value: {}",
-            self.get(path).await
-        );
+        })
+        .await
     }
 }
 
@@ -103,15 +110,13 @@ async fn serve(server: &SqsServer, queue: &str) -> (Workplace, Service) {
     (workplace, service)
 }
 
-/// A service whose sink `main` writes to the queue `hooks`, and does not time out under load.
+/// A service whose sink `main` writes to the queue `hooks`.
 async fn serve_with(
     server: &SqsServer,
     edit: impl FnOnce(String) -> String,
 ) -> (Workplace, Service) {
     let config = config(&sqs_sink(&server.queue_url("hooks")), 0);
-    let workplace = Workplace::new(&edit(
-        config.replace("timeout_ms = 500", "timeout_ms = 30000"),
-    ));
+    let workplace = Workplace::new(&edit(config));
     let service = Service::start(&workplace, &[]).await;
     (workplace, service)
 }
@@ -163,10 +168,16 @@ async fn an_operator_finds_out_which_queue_is_missing_makes_it_and_replays_what_
 
     server.create_queue("hooks", []).await.unwrap();
     assert_eq!(api.post("/v1/sinks/main/probe", Value::Null).await.0, 200);
-    until("what waited arrives", || ids(&server, "hooks").len() == 4).await;
+    until("what waited arrives", async || {
+        ids(&server, "hooks").len() == 4
+    })
+    .await;
     let slow = json!({"kind": "dlq", "sink": "main", "rate": 1});
-    let (slow, paused) = (api.replay(slow).await, json!({"state": "paused"}));
-    assert_eq!(api.ask(Method::PATCH, &slow, paused).await.0, 200);
+    api.while_paused(async {
+        let (slow, paused) = (api.replay(slow).await, json!({"state": "paused"}));
+        assert_eq!(api.ask(Method::PATCH, &slow, paused).await.0, 200);
+    })
+    .await;
     let replayed = run(&[
         "replay",
         "--json",
@@ -207,18 +218,16 @@ async fn an_operator_finds_out_which_queue_is_missing_makes_it_and_replays_what_
         "# TYPE ankusa_sqs_batch_entries histogram",
         r#"ankusa_replay_moved_total{instance="default",kind="dlq"} 4"#,
     ];
-    let (metrics, mut text) = (format!("{}/metrics", service.admin), String::new());
-    let is_there = |text: &str, line: &str| text.lines().any(|known| known.starts_with(line));
-    for _ in 0..100 {
+    let metrics = format!("{}/metrics", service.admin);
+    // A delivery is counted a moment after it has ended.
+    eventually(async || {
         let scraped = api.1.get(&metrics).send().await.unwrap();
-        text = scraped.text().await.unwrap();
-        if counted.iter().all(|line| is_there(&text, line)) {
-            return;
-        }
-        // A delivery is counted a moment after it has ended.
-        sleep(Duration::from_millis(20)).await;
-    }
-    counted.iter().for_each(|line| has(&text, line));
+        let text = scraped.text().await.unwrap();
+        let is_there = |line: &str| text.lines().any(|known| known.starts_with(line));
+        let missing = counted.iter().find(|line| !is_there(line));
+        missing.map_or(Ok(()), |line| Err(format!("`{line}` is not in\n{text}")))
+    })
+    .await;
 }
 
 async fn a_paused_sink_keeps_its_hooks_over_a_restart_and_one_goes_through_when_asked() {
@@ -241,7 +250,7 @@ async fn a_paused_sink_keeps_its_hooks_over_a_restart_and_one_goes_through_when_
     assert_eq!(ids(&server, "hooks").len(), 1);
     let resumed = run(&["resume", "main", "--url", &service.admin]).await;
     assert_eq!(resumed.status, 0, "{}", resumed.stderr);
-    until("all arrive", || ids(&server, "hooks").len() == 3).await;
+    until("all arrive", async || ids(&server, "hooks").len() == 3).await;
 }
 
 async fn a_tenant_whose_queue_is_missing_holds_up_no_other_that_is_resumed_or_replayed() {
@@ -261,9 +270,7 @@ async fn a_tenant_whose_queue_is_missing_holds_up_no_other_that_is_resumed_or_re
         }
     }
     let down = "/sinks/0/down_tenants/1";
-    while api.get("/v1/sinks").await.pointer(down).is_none() {
-        sleep(Duration::from_millis(20)).await;
-    }
+    api.until_matches("/v1/sinks", down, Value::is_string).await;
     server.create_queue("globex", []).await.unwrap();
     assert_eq!(api.post("/v1/sinks/main/resume", Value::Null).await.0, 200);
     api.until("/v1/sinks", "/waiting", json!(1)).await;
@@ -292,7 +299,7 @@ async fn a_hook_that_is_tried_again_much_later_is_shown_as_late_and_tried_when_a
         api.until("/v1/sinks", &shown, expected).await;
     }
     has(&api.command("resume main", 0).await.stdout, "main  healthy");
-    until("it arrives", || ids(&server, "hooks").len() == 1).await;
+    until("it arrives", async || ids(&server, "hooks").len() == 1).await;
 }
 
 async fn a_source_made_by_the_api_works_at_once_and_after_a_restart_and_shows_no_secret() {
@@ -346,7 +353,7 @@ async fn a_source_made_by_the_api_works_at_once_and_after_a_restart_and_shows_no
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
     assert_eq!(send(&api.1).await, 201);
-    until("both arrive", || ids(&server, "acme").len() >= 2).await;
+    until("both arrive", async || ids(&server, "acme").len() >= 2).await;
     let one = format!("{sources}/billing");
     api.until("/v1/sinks", "/waiting", json!(0)).await;
     assert_eq!(api.ask(Method::DELETE, &one, Value::Null).await.0, 204);
@@ -419,8 +426,7 @@ async fn an_operator_finds_the_hook_that_blocks_a_key_and_abandons_it() {
     let sink = sqs_sink(&server.queue_url("hooks.fifo")) + "ordered = true\n";
     let config = config(&sink, 0)
         .replace("base_ms = 10", "base_ms = 600000")
-        .replace("max_ms = 200", "max_ms = 600000")
-        .replace("timeout_ms = 500", "timeout_ms = 30000");
+        .replace("max_ms = 200", "max_ms = 600000");
     let workplace = Workplace::new(&config);
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
@@ -487,7 +493,7 @@ async fn the_backlog_of_a_tenant_removed_at_a_restart_never_reaches_the_shared_s
 async fn rate_limited(server: &SqsServer, is_ordered: bool) -> (Workplace, Service) {
     let sink = sqs_sink(&server.queue_url("hooks.fifo"));
     let sink = format!("{sink}ordered = {is_ordered}\nrate_limit = {{ rate = 0.001 }}\n");
-    let config = config(&sink, 0).replace("timeout_ms = 500", "timeout_ms = 30000");
+    let config = config(&sink, 0);
     let workplace = Workplace::new(&config);
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
@@ -508,10 +514,11 @@ async fn abandoning_recalls_the_hooks_that_wait_for_a_rate_limit() {
     let (_workplace, service) = rate_limited(&server, false).await;
     let api = Api(&service, support::client());
     // A slow store may need more than one request.
-    for _ in 0..10 {
+    until("four hooks are dead-lettered", async || {
         api.post("/v1/dlq", json!({"all": true})).await;
-    }
-    api.until("/v1/dlq", "/total", json!(4)).await;
+        api.get("/v1/dlq").await["total"] == 4
+    })
+    .await;
 }
 
 async fn on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order() {
@@ -525,7 +532,7 @@ async fn on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order() {
     support::signal(&service.child, "-HUP");
     service.says("configuration reloaded").await;
     assert_eq!(post(&support::client(), &service.url, 5).await, Some(201));
-    until("all arrive", || ids(&server, "hooks.fifo").len() == 6).await;
+    until("all arrive", async || ids(&server, "hooks.fifo").len() == 6).await;
     let expected = [0, 1, 2, 3, 4, 5].map(|event| json!({"event": event}).to_string());
     assert_eq!(support::stored_bodies(&server, "hooks.fifo"), expected);
 }
@@ -535,7 +542,7 @@ async fn on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order() {
 async fn a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time() {
     let number =
         |name, default: usize| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let letters = number("LETTERS", sized(300, 10_000));
+    let letters = number("LETTERS", sized(100, 10_000));
     let waiting = number("WAITING", sized(1_000, 100_000));
     let server = server_with(&["hooks"]).await;
     // SQLite only: the dead letters are written straight into its tables.
@@ -565,10 +572,11 @@ async fn a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time
     let mut service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
     let replay = json!({"kind": "dlq", "sink": "main", "rate": rate});
-    let (status, first) = api.post("/v1/replays", replay.clone()).await;
-    let (again, second) = api.post("/v1/replays", replay.clone()).await;
+    let start = async || api.post("/v1/replays", replay.clone()).await;
+    let twice = async { (start().await, start().await) };
+    let ((status, first), (again, second)) = api.while_paused(twice).await;
     assert_eq!((status, again, &first["id"]), (202, 200, &second["id"]));
-    until("it is under way", || {
+    until("it is under way", async || {
         server.messages("hooks").unwrap().len() > letters / 10
     })
     .await;
@@ -578,11 +586,11 @@ async fn a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time
     let api = Api(&service, support::client());
     let path = format!("/v1/replays/{}", first["id"].as_str().unwrap());
     let (start, mut live) = (Instant::now(), Vec::new());
-    while api.get(&path).await["state"] == "running" {
+    while live.is_empty() || api.get(&path).await["state"] == "running" {
         let sent = Instant::now();
         assert_eq!(post(&api.1, &service.url, live.len()).await, Some(201));
         live.push(sent.elapsed());
-        sleep(Duration::from_millis(5)).await;
+        sleep(Duration::from_millis(sized(100, 5))).await;
     }
     let took = start.elapsed();
     let hooks = live.len();
@@ -633,7 +641,10 @@ async fn a_paused_node_accepts_hooks_and_delivers_them_after_a_restart_without_t
     let config = workplace.read("dispatcher.toml").replace(paused, "");
     workplace.write("dispatcher.toml", &config);
     let _service = Service::start(&workplace, &[]).await;
-    until("the hook arrives", || ids(&server, "hooks").len() == 1).await;
+    until("the hook arrives", async || {
+        ids(&server, "hooks").len() == 1
+    })
+    .await;
 }
 
 on_both_stores!(

@@ -1,14 +1,15 @@
 //! Every route of the OpenAPI document against every scope, and against tenant-limited tokens.
 
-use reqwest::Client;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use serde_json::{Value, json};
-use tokio::time::{Duration, timeout};
+use tokio::time::timeout;
 
 use super::Api;
 use super::shop::Shop;
 use crate::support::stores::on_both_stores;
-use crate::support::{self, Ran, has};
+use crate::support::{self, Ran, client_builder, has};
+use crate::test_size::sized;
+use crate::wait::HANG_TIMEOUT;
 
 const TENANT_SCOPES: &str = "audit:read claims:read dlq:read hooks:read metrics:read \
     quarantine:read replays:read routes:read sources:read";
@@ -103,10 +104,7 @@ fn tokens(section: &str, all: &[impl AsRef<str>]) -> String {
 fn api<'a>(shop: &'a Shop, scopes: &str) -> Api<'a> {
     let bearer = format!("Bearer {}", token(scopes)).parse().unwrap();
     let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
-    let client = Client::builder()
-        .no_proxy()
-        .tls_certs_only([])
-        .default_headers(headers);
+    let client = client_builder().default_headers(headers);
     Api(&shop.service, client.build().unwrap())
 }
 
@@ -117,7 +115,7 @@ async fn every_route_requires_exactly_its_scopes() {
         .chain(GLOBAL_SCOPES.split(' '))
         .collect();
     let mut grants = vec![String::new()];
-    for scope in &all {
+    for scope in all.iter().step_by(sized(4, 1)) {
         let others: Vec<&str> = all.iter().copied().filter(|other| other != scope).collect();
         grants.extend([(*scope).to_owned(), others.join(" ") + " tenant:*"]);
     }
@@ -370,10 +368,7 @@ async fn a_reload_revokes_a_scope_and_ends_its_stream() {
         .unwrap();
     assert!(stream.chunk().await.unwrap().unwrap().starts_with(b"data:"));
     shop.reload(r#"["metrics:read"]"#, "['dlq:read']");
-    timeout(Duration::from_secs(60), stream.text())
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(HANG_TIMEOUT, stream.text()).await.unwrap().unwrap();
 
     for (line, status, message) in [
         ("status", 1, "lacks the scope metrics:read"),

@@ -5,14 +5,15 @@ use serde_json::{Value, json};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 
 use super::{Api, ids, serve_with};
-use crate::support::service::{Service, post, until};
+use crate::support::service::{Service, post};
 use crate::support::stores::on_both_stores;
 use crate::support::{self, has, server_with};
+use crate::wait::until;
 
 fn queue_sink(server: &SqsServer, queue: &str) -> Value {
     json!({
         "name": queue, "kind": "sqs", "queue_url": server.queue_url(queue), "region": "us-east-1",
-        "access_key_id": "test", "secret_access_key": "test",
+        "access_key_id": "test", "secret_access_key": "test", "timeout_ms": 30_000,
     })
 }
 
@@ -61,7 +62,7 @@ async fn a_tenant_is_created_swapped_and_erased_by_commands() {
     );
     set("acme", sink("new"), 0).await;
     api.command("tenants resume acme", 0).await;
-    until("the hook arrives", || ids(&server, "new").len() == 1).await;
+    until("the hook arrives", async || ids(&server, "new").len() == 1).await;
     assert!(ids(&server, "old").is_empty());
 
     let erased = api.command("tenants delete acme --erase --json", 0).await;
@@ -119,7 +120,7 @@ async fn a_filtered_hook_is_explained_and_resent_but_never_to_a_shared_sink() {
     select("7").await;
     has(&api.command(&explain, 0).await.stdout, "acme:out  selected");
     resend("7", 0).await;
-    until("the hook arrives", || ids(&server, "out").len() == 1).await;
+    until("the hook arrives", async || ids(&server, "out").len() == 1).await;
 
     api.command("tenants delete acme --dead-letter", 0).await;
     resend("8", 1).await;

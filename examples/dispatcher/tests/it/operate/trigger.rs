@@ -8,6 +8,7 @@ use super::{Api, run};
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{self, CANARY, Ran, Workplace, has};
+use crate::test_size::sized;
 
 const PROVIDERS: &str = include_str!("../../../src/ingest/providers/providers.toml");
 const SAMPLES: &str = include_str!("../../../src/ingest/providers/samples.toml");
@@ -113,7 +114,7 @@ async fn every_provider_with_a_shared_secret_accepts_its_test_hook() {
         let is_warned = ran.stderr.contains("no sample of this type");
         assert_eq!(is_warned, event_type.is_some(), "{name}");
     };
-    stream::iter(&providers)
+    stream::iter(providers.iter().step_by(sized(4, 1)))
         .for_each_concurrent(4, &check)
         .await;
 

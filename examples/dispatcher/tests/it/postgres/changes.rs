@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::machine::free_port;
+use crate::wait::{eventually, until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
@@ -29,11 +31,12 @@ async fn a_new_tenant_or_source_is_accepted_on_every_node_at_once() {
         let request = request.header("content-type", "application/json");
         let url = second.url.replace("github", &format!("t{event}/{name}"));
         // A node responds with 503 if it cannot read the store within a second.
-        let post = async || loop {
-            match post(&client, &url, event).await {
-                Some(503) => {}
-                status => break status,
-            }
+        let post = async || {
+            eventually(async || match post(&client, &url, event).await {
+                Some(503) => Err("the node responds with 503"),
+                status => Ok(status),
+            })
+            .await
         };
         assert_eq!(post().await, Some(404));
         request.send().await.unwrap().error_for_status().unwrap();
@@ -96,11 +99,10 @@ async fn a_pause_reaches_the_successor_of_a_swap_that_has_read_the_pauses_alread
     let waiting =
         "SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))";
     let pause = async {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while database.execute(waiting, &[]).await.unwrap() == 0 {
-            assert!(Instant::now() < deadline, "the swap does not wait");
-            sleep(Duration::from_millis(10)).await;
-        }
+        until("the swap waits", async || {
+            database.execute(waiting, &[]).await.unwrap() > 0
+        })
+        .await;
         let pause = client.post(format!("{}/v1/sinks/acme:out/pause", second.admin));
         let release = async {
             sleep(Duration::from_millis(500)).await;
@@ -133,8 +135,7 @@ async fn after_a_rollback_the_status_names_the_missing_routes_and_not_their_sink
     assert_eq!(post(&client, &url, 0).await, Some(201));
 
     let warns_of = async |expected: Value| {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        eventually(async || {
             let response = client.get(format!("{}/v1/status", service.admin)).send();
             let status: Value = response
                 .await
@@ -146,12 +147,10 @@ async fn after_a_rollback_the_status_names_the_missing_routes_and_not_their_sink
                 .unwrap();
             let problems = status["problems"].as_array().unwrap().iter();
             let warnings = problems.filter(|it| it["level"] != "info");
-            if Value::from_iter(warnings.map(|it| json!([it["kind"], it["tenants"]]))) == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{}", status["problems"]);
-            sleep(Duration::from_millis(100)).await;
-        }
+            let found = Value::from_iter(warnings.map(|it| json!([it["kind"], it["tenants"]])));
+            (found == expected).then_some(()).ok_or(status)
+        })
+        .await;
     };
     warns_of(json!([["sink_failing", ["acme"]]])).await;
     signal(&canary.child, "-TERM");

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::postgres::{Database, connect, server};
-use crate::support::service::{Service, config_on, free_port, post, until};
-use crate::support::{self, Workplace, run, server_with, signal, sqs_sink};
+use crate::support::service::{Service, config_on, post};
+use crate::support::{self, Workplace, client_builder, run, server_with, signal, sqs_sink};
 use dispatch_api::Envelope;
 use dispatch_api::message::Message;
 use dispatch_api::plugin::HostServices;
@@ -19,9 +19,11 @@ use dispatcher::store::{Location, NewHook, Settings, Store};
 use futures_util::future::try_join_all;
 use sink_testkit::outbox::{OutboxFixture, play};
 use sink_testkit::sqs::{Fault, Operation};
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, interval, sleep};
 
+use crate::machine::free_port;
 use crate::test_size::sized;
+use crate::wait::until;
 
 struct InPostgres(Store, Database);
 
@@ -65,9 +67,10 @@ impl OutboxFixture for InPostgres {
         let store = open(&database.url).await;
         let claimed = "SELECT 1 FROM dispatch.deliveries WHERE node IS NOT NULL";
         let claimed = async || database.client.query(claimed, &[]).await.unwrap();
-        while !claimed().await.is_empty() {
-            sleep(Duration::from_millis(50)).await;
-        }
+        until("the claims are released", async || {
+            claimed().await.is_empty()
+        })
+        .await;
         Some(Self(store, database))
     }
 }
@@ -98,12 +101,7 @@ async fn all_nodes_report_an_outage_until_one_reaches_the_sink() {
             let response = client.get(&sinks).send().await.unwrap();
             response.text().await.unwrap()
         };
-        let asked = async {
-            while !ask().await.contains(&state) {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(Duration::from_secs(60), asked).await.expect(&state);
+        until(&state, async || ask().await.contains(&state)).await;
     };
     // Hooks that share a request count as one failure, so the number needed depends on timing.
     let send = async {
@@ -124,7 +122,7 @@ async fn all_nodes_report_an_outage_until_one_reaches_the_sink() {
     assert_eq!(resumed.status, 0, "{}", resumed.stderr);
     // The breaker is closed, but the hooks that opened it are dead letters.
     becomes(&first, "degraded").await;
-    let arrived = || !queues.messages("hooks").unwrap().is_empty();
+    let arrived = async || !queues.messages("hooks").unwrap().is_empty();
     until("what waited arrives", arrived).await;
 }
 
@@ -134,8 +132,10 @@ async fn a_request_that_nobody_waits_for_any_more_holds_up_no_hook() {
     let queues = server_with(&["hooks"]).await;
     let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
     let service = Service::start(&Workplace::new(&config), &[]).await;
-    let slow = "ALTER TABLE dispatch.quarantine RENAME TO slow; CREATE VIEW dispatch.quarantine AS \
-                SELECT * FROM dispatch.slow WHERE (SELECT pg_sleep(25)) IS NOT NULL";
+    let slow = "CREATE SEQUENCE dispatch.finished;
+                ALTER TABLE dispatch.quarantine RENAME TO slow;
+                CREATE VIEW dispatch.quarantine AS SELECT * FROM dispatch.slow
+                WHERE (SELECT nextval('dispatch.finished') FROM pg_sleep(25)) IS NOT NULL";
     let database = connect(database_of(&config)).await;
     database.batch_execute(slow).await.unwrap();
     let client = support::client();
@@ -145,9 +145,12 @@ async fn a_request_that_nobody_waits_for_any_more_holds_up_no_hook() {
         assert!(asked.unwrap_err().is_timeout());
         assert_eq!(post(&client, &service.url, event).await, Some(201));
     }
-    let arrived = || queues.messages("hooks").unwrap().len() == 20;
-    let arrive = until("all arrive", arrived);
-    timeout(Duration::from_secs(5), arrive).await.unwrap();
+    let arrived = async || queues.messages("hooks").unwrap().len() == 20;
+    until("all arrive", arrived).await;
+
+    let finished = "SELECT FROM dispatch.finished WHERE is_called";
+    let finished = database.execute(finished, &[]).await.unwrap();
+    assert_eq!(finished, 0, "the hooks arrived only after a slow query");
 }
 
 const SENDERS: usize = 24;
@@ -170,7 +173,7 @@ async fn trouble(workplace: Workplace, seed: u64, is_over: Arc<AtomicBool>) -> S
     service
 }
 
-/// `scripts/postgres.sh` plays this with 50,000 hooks.
+/// `HOOKS` overrides the number of hooks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
@@ -182,7 +185,7 @@ async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
     let config = config(&sqs_sink(&queues.queue_url("hooks.fifo")))
         .await
         .replace("dedupe = ", "trust_url_tenant = true\ndedupe = ")
-        .replace("timeout_ms = 500", "timeout_ms = 5000");
+        .replace("timeout_ms = 30000", "timeout_ms = 5000");
     let (route, _) = config.split_once("[sinks.main]").unwrap();
     let (_, route) = route.split_once("[sources.github]").unwrap();
     let config = format!("{config}[sources.gitlab]{route}");
@@ -194,9 +197,7 @@ async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
         let node = trouble(Workplace::new(&config), seed, Arc::clone(&is_over));
         nodes.push(tokio::spawn(node));
     }
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .timeout(Duration::from_millis(300));
+    let client = client_builder().timeout(Duration::from_millis(300));
     let client = client.build().unwrap();
     // A loaded machine accepts few hooks in time, and its nodes may be killed before they settle any.
     // The run must end while the queue still remembers the first of them, which is for five minutes.
@@ -227,7 +228,7 @@ async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
     is_over.store(true, Ordering::Relaxed);
     let _nodes = try_join_all(nodes).await.unwrap();
     let store = open(database_of(&config)).await;
-    until("all is delivered", || store.counts().pending == 0).await;
+    until("all is delivered", async || store.counts().pending == 0).await;
 
     let (mut arrived, mut first_copies) = (vec![Vec::new(); SENDERS], HashMap::new());
     for queued in queues.messages("hooks.fifo").unwrap() {

@@ -1,5 +1,5 @@
 //! The transactional outbox, end to end: orders are committed with their hooks while the database
-//! crashes and a node is killed. `scripts/postgres.sh` runs this with 10,000 orders.
+//! crashes and a node is killed. `ORDERS` overrides the number of orders.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -11,10 +11,12 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, Error, NoTls};
 
+use crate::machine::reserve_slot;
 use crate::support::postgres::{Database, server};
-use crate::support::service::{Service, config_on, until};
+use crate::support::service::{Service, config_on};
 use crate::support::{Workplace, server_with, sqs_sink};
 use crate::test_size::sized;
+use crate::wait::{HANG_TIMEOUT, eventually, until};
 
 const CLIENTS: i32 = 8;
 const TRACE: &str = "7a1c9d2e54b84f0aa3c6e1d07f92b358";
@@ -64,13 +66,9 @@ impl Drop for PrivateServer {
 }
 
 async fn reconnect(url: &str) -> Client {
-    loop {
-        if let Ok((client, connection)) = tokio_postgres::connect(url, NoTls).await {
-            tokio::spawn(connection);
-            return client;
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
+    let (client, connection) = eventually(async || tokio_postgres::connect(url, NoTls).await).await;
+    tokio::spawn(connection);
+    client
 }
 
 fn is_committed(order: &i32) -> bool {
@@ -97,6 +95,7 @@ async fn place(client: &mut Client, order: i32) -> Result<(), Error> {
 #[ignore = "needs PostgreSQL"]
 async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() {
     let total = std::env::var("ORDERS").map_or(sized(200, 800), |orders| orders.parse().unwrap());
+    reserve_slot();
     let postgres = PrivateServer::start();
     let Database { url, client, .. } = Database::create(&postgres.url).await;
     client
@@ -105,7 +104,7 @@ async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() 
         .unwrap();
     let queues = server_with(&["hooks.fifo"]).await;
     let config = config_on(&url, &sqs_sink(&queues.queue_url("hooks.fifo")), 0);
-    let workplace = Workplace::new(&config.replace("timeout_ms = 500", "timeout_ms = 10000"));
+    let workplace = Workplace::new(&config);
     let mut killed = Service::start(&workplace, &[]).await;
     let _survivor = Service::start(&workplace, &[]).await;
 
@@ -121,7 +120,7 @@ async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() 
         }
     };
     let progress = async |quarters| {
-        let is_reached = || placed.load(Ordering::Relaxed) >= total * quarters / 4;
+        let is_reached = async || placed.load(Ordering::Relaxed) >= total * quarters / 4;
         until("orders are placed", is_reached).await;
     };
     let faults = async {
@@ -136,11 +135,12 @@ async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() 
         tokio::join!(join_all((0..CLIENTS).map(place_all)), faults);
         let pending = "SELECT FROM dispatch.inbox UNION ALL SELECT FROM dispatch.deliveries WHERE state = 0 LIMIT 1";
         let client = reconnect(&url).await;
-        while client.query_opt(pending, &[]).await.unwrap().is_some() {
-            sleep(Duration::from_millis(100)).await;
-        }
+        until("nothing is pending", async || {
+            client.query_opt(pending, &[]).await.unwrap().is_none()
+        })
+        .await;
     };
-    timeout(Duration::from_secs(300), run).await.unwrap();
+    timeout(HANG_TIMEOUT, run).await.unwrap();
 
     let mut arrived = vec![Vec::new(); CLIENTS as usize];
     for message in queues.messages("hooks.fifo").unwrap() {

@@ -7,9 +7,10 @@ use axum::Router;
 use axum::routing::any;
 use tokio::time::Instant;
 
-use crate::support::service::{Service, post, until};
+use crate::support::service::{Service, post};
 use crate::support::stores::{on_postgres, store_url};
 use crate::support::{self, Workplace};
+use crate::wait::until;
 
 async fn a_canary_that_renames_a_sink_shares_its_rate_limit() {
     let requests = Arc::new(AtomicUsize::new(0));
@@ -47,9 +48,9 @@ async fn a_canary_that_renames_a_sink_shares_its_rate_limit() {
     let sent = || requests.load(Ordering::Relaxed);
     let measure = async {
         // The first node learns of the second within three seconds.
-        until("the shares have settled", || sent() >= 80).await;
+        until("the shares have settled", async || sent() >= 80).await;
         let (started, before) = (Instant::now(), sent());
-        until("more hooks arrive", || sent() >= before + 50).await;
+        until("more hooks arrive", async || sent() >= before + 50).await;
         (sent() - before) as f64 / started.elapsed().as_secs_f64()
     };
     let rate = tokio::select! {

@@ -10,20 +10,21 @@ use tokio::time::{Instant, sleep};
 use super::check::{Stored, StoredDelivery};
 use super::definitions::Definitions;
 use super::destinations::Destinations;
-use super::fault::{Kind, Result};
+use super::fault::{Kind, Result, finish_within};
 use super::model::{HookId, Model, Pauses, Response};
 use super::node::Node;
 use super::operation::{
     API_SOURCE, Batch, Entry, File, Operation, QUOTA, Removal, Replay, Scope, Target, Tenant,
     Write, placeholder_name, source_id,
 };
+use crate::support::client_builder;
+use crate::wait::HANG_TIMEOUT;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The id of a hook that was never accepted.
 const UNKNOWN_ID: &str = "01900000-0000-7000-8000-000000000000";
-/// How long a node may take to notice that a backlog is below its quota.
+/// How long a rejected hook is repeated if the earlier hooks of its batch may have used up the quota.
 const QUOTA_DELAY: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Client {
     pub node: Node,
@@ -48,11 +49,7 @@ impl Client {
         Self {
             node,
             // The service may close an idle connection just as a request is sent on it.
-            http: reqwest::Client::builder()
-                .no_proxy()
-                .pool_max_idle_per_host(0)
-                .build()
-                .unwrap(),
+            http: client_builder().pool_max_idle_per_host(0).build().unwrap(),
             definitions: Definitions(destinations.address()),
             file: File::default(),
             ids: BTreeMap::new(),
@@ -163,18 +160,13 @@ impl Client {
                 true => (200, self.enqueue(batch, &key, &body).await?),
                 false => {
                     let url = format!("{}/{}/{}", self.node.ingest, batch.tenant, batch.source);
-                    let deadline = Instant::now() + QUOTA_DELAY;
-                    loop {
-                        let (status, receipt) =
-                            self.request(Method::POST, &url, body.clone()).await?;
-                        if status != 429
-                            || model.backlog(batch.tenant) >= QUOTA
-                            || Instant::now() >= deadline
-                        {
-                            break (status, text(&receipt["id"]));
-                        }
-                        sleep(4 * POLL_INTERVAL).await;
-                    }
+                    let is_first = response.receipts.is_empty();
+                    let started = Instant::now();
+                    let may_be_full = || {
+                        model.backlog(batch.tenant) >= QUOTA
+                            || !is_first && started.elapsed() >= QUOTA_DELAY
+                    };
+                    self.post_within_quota(&url, &body, may_be_full).await?
                 }
             };
             response.status = status;
@@ -275,18 +267,34 @@ impl Client {
         Ok(self.admin(Method::POST, &path, Value::Null).await?.0)
     }
 
+    /// Repeats a hook that is rejected for its quota, unless that may be right. Returns its status and id.
+    async fn post_within_quota(
+        &self,
+        url: &str,
+        body: &Value,
+        may_be_full: impl Fn() -> bool,
+    ) -> Result<(u16, String)> {
+        let (mut status, mut receipt) = (0, Value::Null);
+        finish_within(HANG_TIMEOUT, async || {
+            (status, receipt) = self.request(Method::POST, url, body.clone()).await?;
+            Ok((status == 429 && !may_be_full()).then(|| "the release of a quota".to_owned()))
+        })
+        .await?;
+        Ok((status, text(&receipt["id"])))
+    }
+
     /// Repeats the request until no delivery was skipped for being in flight.
     async fn abandon(&self, mut filter: Value) -> Result<u16> {
         filter["all"] = true.into();
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        while Instant::now() < deadline {
-            let (status, result) = self.admin(Method::POST, "/v1/dlq", filter.clone()).await?;
-            if status != 200 || result["in_flight"] == 0 {
-                return Ok(status);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Err(Kind::Stuck.fault("deliveries stay in flight, and cannot be abandoned"))
+        let mut status = 0;
+        finish_within(HANG_TIMEOUT, async || {
+            let result;
+            (status, result) = self.admin(Method::POST, "/v1/dlq", filter.clone()).await?;
+            let is_in_flight = status == 200 && result["in_flight"] != 0;
+            Ok(is_in_flight.then(|| "a delivery that is to be abandoned".to_owned()))
+        })
+        .await?;
+        Ok(status)
     }
 
     async fn replay(&self, replay: &Replay, mut request: Value) -> Result<u16> {
@@ -492,7 +500,7 @@ impl Client {
             request = request.header("content-type", "application/json");
             request = request.body(body.to_string());
         }
-        let response = request.timeout(REQUEST_TIMEOUT).send().await;
+        let response = request.timeout(HANG_TIMEOUT).send().await;
         let response = response.map_err(|error| failed(format!("{error:?}")))?;
         let status = response.status();
         let body = response.text().await;

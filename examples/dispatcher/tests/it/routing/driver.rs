@@ -8,12 +8,13 @@ use tokio::time::{Instant, sleep};
 use super::check::Observation;
 use super::client::{Client, POLL_INTERVAL};
 use super::destinations::Destinations;
-use super::fault::{Fault, Kind, Result};
+use super::fault::{Fault, Kind, Result, finish_within};
 use super::model::{Choices, HookId, Model, Response, Skip, State, UNROUTED};
 use super::node::{Node, SHORT_KEEP, Store};
 use super::operation::{Behaviour, Operation, Replay, Scope, Sequence, Step, TENANTS, URLS};
 
-/// How long a difference must last, while nothing is left to do, before it is a fault.
+/// How long a difference must last, while nothing is left to do, before the driver considers
+/// interleaved replays. If they do not explain it, the service gets the whole timeout.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
 /// The interval at which open circuit breakers are probed, while the driver waits for a delivery.
 const PROBE_INTERVAL: Duration = Duration::from_millis(150);
@@ -169,13 +170,12 @@ impl Driver<'_> {
 
     /// Nothing is pending or being replayed, and the list of dead letters is the model's.
     async fn check_conservation(&self) -> Result {
-        let deadline = Instant::now() + self.settings.timeout;
-        while !self.client.running_replays().await?.is_empty() {
-            if Instant::now() >= deadline {
-                return Err(Kind::Stuck.fault("a replay waits although nothing is paused"));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        finish_within(self.settings.timeout, async || {
+            let is_running = !self.client.running_replays().await?.is_empty();
+            Ok(is_running.then(|| "a replay that nothing pauses".to_owned()))
+        })
+        .await?;
+
         let mut expected = Vec::new();
         for (id, hook) in &self.models[0].hooks {
             for (sink, state) in hook.states() {
@@ -230,13 +230,20 @@ impl Driver<'_> {
             }
             _ => started,
         };
+        let mut confirmation = CONFIRMATION_TIME;
         let observation = loop {
-            let observation = match self.settle(step, &candidates).await {
+            let observation = match self.settle(step, &candidates, confirmation).await {
                 Ok(observation) => observation,
                 Err(fault) => {
+                    let may_be_slow = confirmation < self.settings.timeout
+                        && !matches!(
+                            fault.kind,
+                            Kind::Stuck | Kind::Misrouted | Kind::Deleted | Kind::Service
+                        );
                     response.has_interleaved_replays = true;
                     match self.candidates(operation, &response).await {
                         Ok(more) if more.len() > candidates.len() => candidates = more,
+                        _ if may_be_slow => confirmation = self.settings.timeout,
                         _ => return Err(fault),
                     }
                     continue;
@@ -266,14 +273,10 @@ impl Driver<'_> {
     }
 
     async fn finish_background_work(&mut self) -> Result {
-        let deadline = Instant::now() + self.settings.timeout;
-        while let Some(work) = self.client.unfinished_work().await? {
-            if Instant::now() >= deadline {
-                return Err(Kind::Stuck.fault(format!("{work} does not finish")));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        finish_within(self.settings.timeout, async || {
+            Ok(self.client.unfinished_work().await?.map(String::from))
+        })
+        .await
     }
 
     /// On another thread, because this can take long enough to time out the other sequences' requests.
@@ -289,7 +292,12 @@ impl Driver<'_> {
     }
 
     /// Waits until the service matches a candidate.
-    async fn settle(&self, step: &Step, candidates: &[Candidate]) -> Result<Observation> {
+    async fn settle(
+        &self,
+        step: &Step,
+        candidates: &[Candidate],
+        confirmation: Duration,
+    ) -> Result<Observation> {
         let started = Instant::now();
         let (mut probed_at, mut busy_at) = (started, started);
         loop {
@@ -310,7 +318,7 @@ impl Driver<'_> {
                 .iter()
                 .all(|faults| has(faults, Kind::Misrouted) || has(faults, Kind::Deleted));
             if is_irreversible
-                || now >= busy_at + CONFIRMATION_TIME
+                || now >= busy_at + confirmation
                 || now >= started + self.settings.timeout
             {
                 let texts = Vec::from_iter(closest.iter().map(|fault| &*fault.text));

@@ -1,6 +1,11 @@
 //! A difference between the service and the model.
 
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::wait::eventually;
 
 /// The kinds of fault, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,4 +54,23 @@ impl Display for Fault {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.kind, self.text)
     }
+}
+
+/// Waits until `unfinished` describes no more work. After `limit`, that work is a fault rather than
+/// a panic, so that its sequence can be shrunk.
+pub(crate) async fn finish_within(
+    limit: Duration,
+    mut unfinished: impl AsyncFnMut() -> Result<Option<String>>,
+) -> Result {
+    let mut last = "a request".to_owned();
+    let finished = eventually(async || match unfinished().await {
+        Ok(Some(work)) => {
+            last.clone_from(&work);
+            Err(work)
+        }
+        other => Ok(other.map(drop)),
+    });
+
+    let result = timeout(limit, finished).await;
+    result.unwrap_or_else(|_| Err(Kind::Stuck.fault(format!("{last} does not finish"))))
 }

@@ -47,15 +47,14 @@ use self::driver::{Counts, Failure, Settings};
 use self::fault::Kind;
 use self::node::Store;
 use self::operation::Sequence;
+use crate::machine::reserve_slot;
 use crate::support;
 use crate::test_size::sized;
-
-/// Only a service that never settles takes this long.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::wait::HANG_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_sequences_on_sqlite_match_the_model() {
-    run_seeds(Store::Sqlite, 0..sized(2, 12)).await;
+    run_seeds(Store::Sqlite, 0..sized(1, 12)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,7 +89,7 @@ async fn run_seeds(store: Store, default: Range<u64>) {
 }
 
 async fn run_regressions(store: Store) {
-    let cases = regressions::all().into_iter();
+    let cases = regressions::all().into_iter().step_by(sized(5, 1));
     let cases = cases.map(|(rule, sequence)| (format!("\"{rule}\""), sequence));
     run_all(&store, cases, Duration::ZERO).await;
 }
@@ -108,9 +107,11 @@ async fn run_all(
     sequences: impl Iterator<Item = (String, Sequence)>,
     shrink_budget: Duration,
 ) {
+    reserve_slot();
+
     let settings = &Settings {
         store: store.clone(),
-        timeout: SETTLE_TIMEOUT,
+        timeout: HANG_TIMEOUT,
         is_baseline: variable::<String>("ROUTING_BASELINE").is_some(),
     };
     let max_failures = variable("ROUTING_FAILURES").unwrap_or(1);

@@ -14,11 +14,11 @@ use super::fault::{Kind, Result};
 use super::operation::{QUOTA, Sequence};
 use crate::support::postgres::{Database, connect};
 use crate::support::{Workplace, signal};
+use crate::wait::HANG_TIMEOUT;
 
 /// `store.keep` in a sequence with short retention.
 pub(crate) const SHORT_KEEP: Duration = Duration::from_secs(2);
 const BACKUP: &str = "backup.db";
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug)]
 pub(crate) enum Store {
@@ -124,7 +124,7 @@ impl Node {
         signal(&self.process().child, "-TERM");
         self.read_until(&["shutting down"]).await?;
         signal(&self.process().child, "-TERM");
-        match timeout(OUTPUT_TIMEOUT, self.process().child.wait()).await {
+        match timeout(HANG_TIMEOUT, self.process().child.wait()).await {
             Ok(_) => Ok(()),
             Err(_) => Err(Kind::Service.fault("the service did not shut down")),
         }
@@ -182,7 +182,7 @@ impl Node {
     /// The next line of output that contains one of these texts.
     async fn read_until(&mut self, texts: &[&str]) -> Result<String> {
         let lines = &mut self.process().lines;
-        while let Ok(Some(line)) = timeout(OUTPUT_TIMEOUT, lines.recv()).await {
+        while let Ok(Some(line)) = timeout(HANG_TIMEOUT, lines.recv()).await {
             if texts.iter().any(|text| line.contains(text)) {
                 return Ok(line);
             }

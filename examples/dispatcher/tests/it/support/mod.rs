@@ -13,8 +13,12 @@ use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
+use crate::machine::reserve_slot;
+
 /// A secret that must not come out anywhere.
 pub(crate) const CANARY: &str = "canary-secret-key";
+
+const ROOT_CERTIFICATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/tenants/ca.pem");
 
 /// A folder with a configuration and hooks, and what a run said.
 pub(crate) struct Workplace {
@@ -48,6 +52,8 @@ impl From<Output> for Ran {
 
 impl Workplace {
     pub(crate) fn new(config: &str) -> Self {
+        reserve_slot();
+
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("dispatcher.toml"), config).unwrap();
         Self { folder }
@@ -123,6 +129,8 @@ pub(crate) fn command_under(wrapper: &[&str], arguments: &[&str]) -> Command {
         .env_clear()
         // A test must never obtain the credentials of the machine that runs it.
         .env("AWS_EC2_METADATA_DISABLED", "true")
+        // Parsing the system's root certificates would cost more than most commands do.
+        .env("SSL_CERT_FILE", ROOT_CERTIFICATE)
         .kill_on_drop(true)
         .stdin(Stdio::null());
     for (name, value) in std::env::vars_os() {
@@ -136,9 +144,13 @@ pub(crate) fn command_under(wrapper: &[&str], arguments: &[&str]) -> Command {
     command
 }
 
-/// An HTTP client that ignores the proxy variables of the environment.
+/// Configures an HTTP client that ignores proxy variables and the system's root certificates.
+pub(crate) fn client_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder().no_proxy().tls_certs_only([])
+}
+
 pub(crate) fn client() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
+    client_builder().build().unwrap()
 }
 
 pub(crate) fn signal(child: &Child, name: &str) {
@@ -173,7 +185,7 @@ sinks = ["main"]
     )
 }
 
-/// The options of a sink at the test server.
+/// The options of a sink at the test server, with a timeout that a busy machine does not reach.
 pub(crate) fn sqs_sink(queue_url: &str) -> String {
     format!(
         r#"kind = "sqs"
@@ -181,11 +193,14 @@ queue_url = "{queue_url}"
 region = "us-east-1"
 access_key_id = "test"
 secret_access_key = "test"
+timeout_ms = 30000
 "#
     )
 }
 
 pub(crate) async fn server_with(queues: &[&str]) -> SqsServer {
+    reserve_slot();
+
     let server = SqsServer::start().await.unwrap();
     for queue in queues {
         let fifo = queue.ends_with(".fifo").then_some(("FifoQueue", "true"));

@@ -1,20 +1,21 @@
 //! Helpers: runs `dispatcher serve`.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStderr};
-use tokio::time::{sleep, timeout};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::timeout;
 
 use super::stores::SQLITE_URL;
 use super::{Workplace, command_under};
+use crate::wait::HANG_TIMEOUT;
 
 /// `serve` in a workplace, and where it listens.
 pub(crate) struct Service {
     pub child: Child,
-    told: Lines<BufReader<ChildStderr>>,
+    log: UnboundedReceiver<String>,
     /// Where hooks of the source `github` go.
     pub url: String,
     /// The admin listener.
@@ -31,11 +32,20 @@ impl Service {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut told = BufReader::new(child.stderr.take().unwrap()).lines();
+
+        // The log is always read, so that a full pipe never blocks the service.
+        let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
+        let (sender, mut lines) = unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok(Some(line)) = stderr.next_line().await {
+                _ = sender.send(line);
+            }
+        });
+
         let (mut url, mut admin) = (String::new(), String::new());
         let mut claims = None;
         let mut log = Vec::new();
-        while let Some(line) = told.next_line().await.unwrap() {
+        while let Some(line) = lines.recv().await {
             if let Some(address) = line.strip_prefix("hooks    POST ") {
                 url = address.replace("{source}", "github");
             }
@@ -48,7 +58,7 @@ impl Service {
             if line.starts_with("store    ") {
                 return Self {
                     child,
-                    told,
+                    log: lines,
                     url,
                     admin,
                     claims,
@@ -62,29 +72,15 @@ impl Service {
     /// Reads on until it says this.
     pub(crate) async fn says(&mut self, text: &str) {
         let said = async {
-            while let Some(line) = self.told.next_line().await.unwrap() {
+            while let Some(line) = self.log.recv().await {
                 if line.contains(text) {
                     return;
                 }
             }
             unreachable!("it ended before it said {text}");
         };
-        timeout(Duration::from_secs(30), said).await.expect(text);
+        timeout(HANG_TIMEOUT, said).await.expect(text);
     }
-}
-
-pub(crate) async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let wait = async {
-        loop {
-            let began = tokio::time::Instant::now();
-            if is_so() {
-                break;
-            }
-            // A check that copies a long queue must leave the server time to fill it.
-            sleep(Duration::from_millis(20) + began.elapsed() * 10).await;
-        }
-    };
-    timeout(Duration::from_secs(300), wait).await.expect(what);
 }
 
 /// A hook's body, and its signature as GitHub makes it.
@@ -131,14 +127,6 @@ verify = {{ type = "github", secret = "github-demo" }}
 dedupe = "github"
 sinks = ["main"]
 [sinks.main]
-{sink}timeout_ms = 500
-"#
+{sink}"#
     )
-}
-
-pub(crate) fn free_port() -> u16 {
-    // Below those that the system gives to connections.
-    let mut ports = std::iter::repeat_with(|| fastrand::u16(20_000..30_000));
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    ports.find(is_free).unwrap()
 }

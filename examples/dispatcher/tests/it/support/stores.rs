@@ -6,6 +6,7 @@ use std::pin::Pin;
 use tokio::runtime::Runtime;
 
 use super::postgres::{Database, server};
+use crate::machine::reserve_slot;
 
 /// A file in the service's working directory.
 pub(crate) const SQLITE_URL: &str = "sqlite:hooks.db";
@@ -65,6 +66,8 @@ tokio::task_local! {
 impl Store {
     /// Runs a case on this store. It fails if it never asks for the store, and so proves nothing about it.
     pub(crate) async fn run(self, case: Pin<Box<dyn Future<Output = ()>>>) {
+        reserve_slot();
+
         let checked = async {
             STORE.scope(self, case).await;
             let is_used = IS_USED.with(Cell::get);

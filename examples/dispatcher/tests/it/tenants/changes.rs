@@ -1,15 +1,13 @@
 //! Creating tenants and swapping their sinks.
 
-use std::time::Duration;
-
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::fixture::{ACME, Host, with};
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{CANARY, has, server_with};
+use crate::wait::until;
 
 const INVOICE: &str = r#"{"type":"invoice.paid"}"#;
 const ORDER: &str = r#"{"type":"order.created"}"#;
@@ -211,8 +209,10 @@ async fn a_change_reaches_another_node() {
     let mut other = Service::start(&host.workplace, &[]).await;
     host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
     std::mem::swap(&mut host.service, &mut other);
-    let accepted = async { while host.try_send("acme/shop", "hook").await != 201 {} };
-    timeout(Duration::from_secs(60), accepted).await.unwrap();
+    until("the other node accepts the hook", async || {
+        host.try_send("acme/shop", "hook").await == 201
+    })
+    .await;
     host.expect("new", &["hook"]).await;
 }
 

@@ -11,13 +11,14 @@ use dispatcher::store::NewHook;
 use dispatcher::{Config, Store};
 use tokio::time::Instant;
 
-use crate::support::service::until;
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{Workplace, server_with, sqs_sink, stored_bodies};
+use crate::wait::{HANG_TIMEOUT, until};
 
 /// Accepts a hook of each of these tenants, and runs until the store has these counts.
 async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
-    let config = Config::parse(config, &Registry::linked().unwrap(), HostServices::new()).unwrap();
+    let services = HostServices::new().with_environment(|_| None);
+    let config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
     let store = Store::open(&config.store.unwrap(), &config.services)
         .await
         .unwrap();
@@ -36,10 +37,10 @@ async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
     );
     let stop = Stop::new();
     let settled = async {
-        let has_counts = || (store.counts().pending, store.counts().dead) == (pending, dead);
+        let has_counts = async || (store.counts().pending, store.counts().dead) == (pending, dead);
         tokio::time::sleep(Duration::from_millis(500)).await;
         until("the expected counts", has_counts).await;
-        stop.by(Instant::now() + Duration::from_secs(10));
+        stop.by(Instant::now() + HANG_TIMEOUT);
     };
     tokio::join!(engine.run(stop.clone()), settled);
     store.close().await.unwrap();

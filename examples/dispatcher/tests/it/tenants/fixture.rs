@@ -1,15 +1,13 @@
 //! A running service with the source `shop`, the sink `main`, and queues for tenants.
 
-use std::time::Duration;
-
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use sink_testkit::sqs::SqsServer;
-use tokio::time::{Instant, sleep};
 
-use crate::support::service::{Service, until};
+use crate::support::service::Service;
 use crate::support::stores::store_url;
 use crate::support::{Workplace, client, postgres, server_with, signal, sqs_sink, stored_bodies};
+use crate::wait::{eventually, until};
 
 pub(crate) const ACME: &str = "/v1/tenants/acme/sinks";
 const FILE: &str = "dispatcher.toml";
@@ -101,6 +99,7 @@ url = "{store}"
         json!({
             "name": name, "kind": "sqs", "queue_url": self.sqs.queue_url(queue),
             "region": "us-east-1", "access_key_id": "test", "secret_access_key": "test",
+            "timeout_ms": 30_000,
         })
     }
 
@@ -141,18 +140,13 @@ url = "{store}"
     }
 
     pub(crate) async fn wait_for(&self, path: &str, field: &str, expected: Value) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        eventually(async || {
             let response = self.get(path).await;
-            if response[field] == expected {
-                return;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{field} is not {expected}: {response}"
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
+            (response[field] == expected)
+                .then_some(())
+                .ok_or_else(|| format!("{field} is not {expected}: {response}"))
+        })
+        .await;
     }
 
     /// Posts a hook to `/webhooks/{path}`, and returns the status.
@@ -169,7 +163,7 @@ url = "{store}"
     /// Waits for these bodies, in any order, and requires that the queue has no others.
     pub(crate) async fn expect(&self, queue: &str, bodies: &[&str]) {
         let goal = format!("{bodies:?} in {queue}");
-        until(&goal, || {
+        until(&goal, async || {
             stored_bodies(&self.sqs, queue).len() >= bodies.len()
         })
         .await;

@@ -11,25 +11,16 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use url::Url;
 
-use crate::support::service::{Service, until};
+use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{Workplace, client, has, postgres, signal};
-
-const TENANTS: usize = 100;
-
-/// Waits for a condition that takes a request to check.
-async fn poll(what: &str, is_so: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !is_so().await {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(Duration::from_secs(300), wait).await.expect(what);
-}
+use crate::test_size::sized;
+use crate::wait::until;
 
 /// Posts one hook for each tenant. The sink is paused meanwhile, so that its outage does not spread.
 async fn post_hooks(nodes: &[Service], source: &str, sink: &str) {
@@ -39,7 +30,7 @@ async fn post_hooks(nodes: &[Service], source: &str, sink: &str) {
         assert_eq!(client.post(url).send().await.unwrap().status(), 200);
     };
     control("pause").await;
-    for (tenant, node) in (0..TENANTS).zip(nodes.iter().cycle()) {
+    for (tenant, node) in (0..sized(25, 100)).zip(nodes.iter().cycle()) {
         let url = node.url.replace("github", &format!("t{tenant}/{source}"));
         assert_eq!(client.post(url).send().await.unwrap().status(), 201);
     }
@@ -65,10 +56,6 @@ impl Endpoints {
             .route("/app", post(deliver))
             .route("/down", post(async || StatusCode::INTERNAL_SERVER_ERROR))
             .route("/gone", post(async || StatusCode::GONE))
-            .route(
-                "/slow",
-                post(async || sleep(Duration::from_millis(100)).await),
-            )
             .route("/ops", post(notify));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -92,7 +79,7 @@ impl Endpoints {
                 .filter(|it| is_news(it))
                 .count()
         };
-        until(event_type, || found() >= count).await;
+        until(event_type, async || found() >= count).await;
         let mut received = std::mem::take(&mut *self.received.lock().unwrap());
         received.retain(is_news);
         let events = received
@@ -105,7 +92,7 @@ impl Endpoints {
 }
 
 /// Stands between the nodes and the database, which the other tests share.
-async fn relay(database: &str, is_stopped: Arc<AtomicBool>) -> String {
+async fn relay(database: &str, mut is_stopped: watch::Receiver<bool>) -> String {
     let mut url = Url::parse(database).unwrap();
     let server = url.socket_addrs(|| Some(5432)).unwrap()[0];
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -115,15 +102,16 @@ async fn relay(database: &str, is_stopped: Arc<AtomicBool>) -> String {
     tokio::spawn(async move {
         let mut connections = JoinSet::new();
         loop {
-            let has_stopped = until("a stop", || is_stopped.load(Ordering::SeqCst));
             let (mut node, _) = tokio::select! {
                 accepted = listener.accept() => accepted.unwrap(),
-                () = has_stopped, if !connections.is_empty() => {
-                    connections.shutdown().await;
+                Ok(()) = is_stopped.changed() => {
+                    if *is_stopped.borrow() {
+                        connections.shutdown().await;
+                    }
                     continue;
                 }
             };
-            if !is_stopped.load(Ordering::SeqCst) {
+            if !*is_stopped.borrow() {
                 connections.spawn(async move {
                     let mut server = TcpStream::connect(server).await?;
                     node.set_nodelay(true)?;
@@ -137,11 +125,11 @@ async fn relay(database: &str, is_stopped: Arc<AtomicBool>) -> String {
 }
 
 async fn an_outage_is_reported_once_and_resolved_after_a_restart() {
-    let (endpoints, is_stopped) = (Arc::<Endpoints>::default(), Arc::<AtomicBool>::default());
+    let (endpoints, is_stopped) = (Arc::<Endpoints>::default(), watch::Sender::new(false));
     let (url, mut store) = (endpoints.serve().await, store_url());
     let is_cluster = !store.starts_with("sqlite:");
     if is_cluster {
-        store = relay(&store, Arc::clone(&is_stopped)).await;
+        store = relay(&store, is_stopped.subscribe()).await;
     }
     let config = format!(
         r#"
@@ -194,13 +182,13 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
         // Otherwise the next leader would rightly send it again.
         let database = postgres::connect(&store).await;
         let unsent = "SELECT FROM dispatch.maintenance_failures WHERE error LIKE '%is_sent%'";
-        poll("an empty book", async || {
+        until("an empty book", async || {
             database.query(unsent, &[]).await.unwrap().is_empty()
         })
         .await;
         let mut problems = Vec::new();
         for (stopped, event_type) in [(true, "problem.opened"), (false, "problem.resolved")] {
-            is_stopped.store(stopped, Ordering::SeqCst);
+            is_stopped.send_replace(stopped);
             let received = endpoints.expect(3, event_type, "store_unavailable").await;
             let ids = received.iter().map(|it| it["problem_id"].to_string());
             problems.push(BTreeSet::from_iter(ids));
@@ -216,7 +204,7 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
         }
         assert_eq!((problems[0].len(), &problems[0]), (1, &problems[1]));
         // A notification of these would arrive before those below.
-        poll("the end of the alarm", async || {
+        until("the end of the alarm", async || {
             let status: Value = get(&nodes[0], "/v1/status").await.parse().unwrap();
             let problems = status["problems"].as_array().unwrap().iter();
             let rejections = problems.filter(|it| it["kind"] == "rejections");
@@ -277,10 +265,10 @@ async fn a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported()
     workplace.write("dispatcher.toml", &format!("{config}surprise = 1"));
     signal(&node.child, "-HUP");
     for kind in ["reload_failed", "notification_failing"] {
-        until(kind, || is_notified("problem.opened", kind)).await;
+        until(kind, async || is_notified("problem.opened", kind)).await;
     }
     has(&get(node, "/v1/status").await, "surprise");
-    poll("the gauge", async || {
+    until("the gauge", async || {
         get(node, "/metrics")
             .await
             .contains(r#"kind="reload_failed""#)
@@ -296,33 +284,39 @@ async fn a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported()
         &config.replace("port = 0 }", "port = 0, max_body_bytes = 9999 }"),
     );
     signal(&nodes.last().unwrap().child, "-HUP");
-    until("the end", || {
+    until("the end", async || {
         is_notified("problem.resolved", "reload_failed")
     })
     .await;
-    until("a restart", || {
+    until("a restart", async || {
         is_notified("problem.opened", "restart_required")
     })
     .await;
 }
 
 async fn every_node_knows_the_age_of_a_strictly_ordered_lane() {
-    let url = Arc::<Endpoints>::default().serve().await;
+    // The lane advances by one hook for each sample, so it cannot drain early.
+    let responses = Arc::new(Semaphore::new(0));
+    let allowed = Arc::clone(&responses);
+    let endpoint = Router::new().fallback(async move || allowed.acquire().await.unwrap().forget());
+    let address = dispatcher::listen(([127, 0, 0, 1], 0).into(), endpoint)
+        .await
+        .unwrap();
     let (_workplace, _, nodes) = start(&format!(
         "sources.github.sinks = ['app']
-         sinks.app = {{ kind = 'http', url = '{url}/slow', allow_private = true, ordered = true }}"
+         sinks.app = {{ kind = 'http', url = 'http://{address}', allow_private = true, timeout_ms = 300000, ordered = true }}"
     ))
     .await;
     let client = client();
-    let mut posts = JoinSet::new();
-    for _ in 0..300 {
-        posts.spawn(client.post(&nodes[0].url).send());
+    for _ in 0..40 {
+        client.post(&nodes[0].url).send().await.unwrap();
     }
-    posts.join_all().await;
+
     sleep(Duration::from_millis(1_500)).await;
     for node in nodes.iter().cycle().take(30) {
         let sink: Value = serde_json::from_str(&get(node, "/v1/sinks/app").await).unwrap();
         assert!(sink["oldest_due_ms"].as_i64() >= Some(1_000), "{sink}");
+        responses.add_permits(1);
         sleep(Duration::from_millis(30)).await;
     }
 }

@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::fixture::Host;
-use crate::support::service::{Service, until};
+use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{has, stored_bodies};
+use crate::wait::{eventually, until};
 
 /// Starts a service whose sink is strictly ordered, and sends to this queue.
 async fn start(queue: &str) -> Host {
@@ -29,30 +30,24 @@ async fn send(host: &Host, numbers: Range<usize>) {
 
 async fn expect_in_order(host: &Host, queue: &str, numbers: Range<usize>) {
     let bodies = || stored_bodies(&host.sqs, queue);
-    until(queue, || bodies().len() >= numbers.len()).await;
+    until(queue, async || bodies().len() >= numbers.len()).await;
     assert_eq!(bodies(), Vec::from_iter(numbers.map(|it| it.to_string())));
 }
 
 /// Waits until the status has a problem that `is_wanted`, and returns it.
 async fn problem(host: &Host, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let find = async {
-        loop {
-            let status = host.get("/v1/status").await;
-            let mut problems = status["problems"].as_array().unwrap().iter();
-            if let Some(problem) = problems.find(|it| is_wanted(it)) {
-                return problem.clone();
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
-    };
-    let found = timeout(Duration::from_secs(150), find).await;
-    found.expect("the status has the problem")
+    eventually(async || {
+        let status = host.get("/v1/status").await;
+        let mut problems = status["problems"].as_array().unwrap().iter();
+        problems.find(|it| is_wanted(it)).cloned().ok_or(status)
+    })
+    .await
 }
 
 async fn a_missing_queue_delays_an_ordered_sink_and_reorders_nothing() {
     let host = start("later").await;
     send(&host, 0..10).await;
-    until("six attempts", || host.sqs.requests().len() >= 6).await;
+    until("six attempts", async || host.sqs.requests().len() >= 6).await;
     host.sqs.create_queue("later", []).await.unwrap();
     expect_in_order(&host, "later", 0..10).await;
 }
@@ -60,16 +55,16 @@ async fn a_missing_queue_delays_an_ordered_sink_and_reorders_nothing() {
 async fn an_ordered_sink_with_one_key_is_down_after_a_minute() {
     let host = start("later").await;
     send(&host, 0..10).await;
+
+    // Polling through that minute would only cost CPU time.
+    sleep(Duration::from_secs(55)).await;
     let down = problem(&host, |it| it["level"] == "critical").await;
     assert_eq!(down["kind"], "sink_down", "{down}");
     let is_listed = |outages: Value| outages.to_string().contains("QueueDoesNotExist");
-    let listed = async {
-        while !is_listed(host.get("/v1/outages").await) {
-            sleep(Duration::from_millis(200)).await;
-        }
-    };
-    let listed = timeout(Duration::from_secs(60), listed).await;
-    listed.expect("the outage is listed");
+    until("the outage is listed", async || {
+        is_listed(host.get("/v1/outages").await)
+    })
+    .await;
 
     host.sqs.create_queue("later", []).await.unwrap();
     expect_in_order(&host, "later", 0..10).await;

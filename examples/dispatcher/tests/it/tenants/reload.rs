@@ -1,15 +1,14 @@
 //! SIGHUP.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use super::fixture::{ACME, Host, with};
-use crate::support::service::until;
 use crate::support::stores::on_both_stores;
+use crate::wait::{HANG_TIMEOUT, until};
 
 async fn a_reload_reads_secret_files_again() {
     let mut host = Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0").await;
@@ -57,7 +56,7 @@ async fn a_change_of_the_claim_check_url_is_reported() {
     let by_claim = with(host.sink("out", "new"), "inline_max_bytes", 1);
     host.put_sinks(ACME, json!([by_claim])).await;
     host.send("acme/shop", "a large body").await;
-    until("a reference", || {
+    until("a reference", async || {
         host.sqs.messages("new").unwrap().len() == 1
     })
     .await;
@@ -74,9 +73,7 @@ async fn a_change_of_the_claim_check_url_is_reported() {
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
     let warning = "earlier bodies are missing at claim_check.url";
     let warned = async { while !log.next_line().await.unwrap().unwrap().contains(warning) {} };
-    timeout(Duration::from_secs(30), warned)
-        .await
-        .expect(warning);
+    timeout(HANG_TIMEOUT, warned).await.expect(warning);
 }
 
 on_both_stores!(

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::fixture::{ACME, Host, with};
 use crate::support::postgres;
-use crate::support::service::until;
 use crate::support::stores::{on_both_stores, on_postgres};
+use crate::wait::until;
 
 const MARKER: &str = "marker-of-the-erased-tenant";
 
@@ -104,7 +104,7 @@ async fn an_erased_tenant_leaves_no_trace_in_the_api_or_on_disk() {
     let body = json!({"id": MARKER, "type": MARKER, "text": MARKER.repeat(500)}).to_string();
     host.send("acme/shop", &body).await;
     for queue in ["new", "other"] {
-        until(queue, || host.sqs.messages(queue).unwrap().len() == 1).await;
+        until(queue, async || host.sqs.messages(queue).unwrap().len() == 1).await;
     }
     host.wait_for("/v1/dlq", "total", json!(1)).await;
     host.post("/v1/tenants/acme/pause").await;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::fixture::{ACME, Host, with};
-use crate::support::service::{Service, until};
+use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
-use crate::support::{has, stored_bodies};
+use crate::support::{client_builder, has, stored_bodies};
+use crate::wait::{eventually, until};
 
 const CLAIM_CHECK: &str = "[claim_check]\nurl = \"file://{dir}claims\"\nport = 0";
 const TOKENS: &str = r#"
@@ -24,13 +24,13 @@ scopes = ["tenant:acme", "claims:read", "dlq:read", "hooks:read", "metrics:read"
 
 fn client_of(owner: &str) -> Client {
     let token = format!("Bearer token-of-the-{owner}").parse().unwrap();
-    let builder = Client::builder().default_headers(HeaderMap::from_iter([(AUTHORIZATION, token)]));
-    builder.no_proxy().build().unwrap()
+    let builder = client_builder().default_headers(HeaderMap::from_iter([(AUTHORIZATION, token)]));
+    builder.build().unwrap()
 }
 
 /// The gateway's status for the `index`th claim reference in the queue `new`.
 async fn redeem(host: &Host, index: usize) -> u16 {
-    until("a reference", || {
+    until("a reference", async || {
         stored_bodies(&host.sqs, "new").len() > index
     })
     .await;
@@ -172,7 +172,10 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
     let by_claim = json!([with(host.sink("out", "new"), "inline_max_bytes", 1)]);
     host.put_sinks(ACME, by_claim.clone()).await;
     host.send("acme/shop", "of the predecessor").await;
-    until("a reference", || stored_bodies(&host.sqs, "new").len() == 1).await;
+    until("a reference", async || {
+        stored_bodies(&host.sqs, "new").len() == 1
+    })
+    .await;
     host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
         .await;
     host.stop().await;
@@ -195,7 +198,10 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
         has(&status, "The erasure of 1 tenant is not complete: acme.");
     }
     host.send("acme/shop", "of the new tenant").await;
-    until("a reference", || stored_bodies(&host.sqs, "new").len() == 2).await;
+    until("a reference", async || {
+        stored_bodies(&host.sqs, "new").len() == 2
+    })
+    .await;
 
     host.service.says("completed the erasure of a tenant").await;
     assert!(!host.get("/v1/status").await.to_string().contains("erasure"));
@@ -208,15 +214,14 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
 
 /// The first response that meets the condition.
 async fn until_text(host: &Host, path: &str, is_wanted: impl Fn(&str) -> bool) -> String {
-    let wait = async {
-        loop {
-            let text = host.get(path).await.to_string();
-            if is_wanted(&text) {
-                break text;
-            }
+    eventually(async || {
+        let text = host.get(path).await.to_string();
+        match is_wanted(&text) {
+            true => Ok(text),
+            false => Err(format!("{path}: {text}")),
         }
-    };
-    timeout(Duration::from_secs(60), wait).await.expect(path)
+    })
+    .await
 }
 
 async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {

@@ -1,30 +1,24 @@
 //! What an operator sees of routing, and the ways to override it.
 
-use std::time::Duration;
-
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{ACME, Host, with};
 use crate::support::sqs_sink;
 use crate::support::stores::on_both_stores;
+use crate::wait::{eventually, until};
 
 /// Waits for the status to have exactly these problems. A loaded database adds others for a while.
 async fn expect_problems(host: &Host, query: &str, expected: &[&str]) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    eventually(async || {
         let status = host.get(&format!("/v1/status{query}")).await;
         let problems = status["problems"].as_array().unwrap();
-        if problems.iter().map(|it| &it["kind"]).eq(expected) {
-            return;
+        match problems.iter().map(|it| &it["kind"]).eq(expected) {
+            true => Ok(()),
+            false => Err(format!("{problems:?}, expected {expected:?}")),
         }
-        assert!(
-            Instant::now() < deadline,
-            "{problems:?}, expected {expected:?}"
-        );
-        sleep(Duration::from_millis(100)).await;
-    }
+    })
+    .await;
 }
 
 async fn a_replay_to_a_sink_respects_its_filter_and_its_tenant() {
@@ -105,8 +99,10 @@ async fn a_paused_node_moves_backlogs_and_delivers_nothing_until_a_reload() {
         .await;
     let id = host.get("/v1/hooks").await["entries"][0]["id"].clone();
     let path = format!("/v1/hooks/{}", id.as_str().unwrap());
-    let moved = async { while host.get(&path).await["reroutes"][0] == Value::Null {} };
-    timeout(Duration::from_secs(60), moved).await.unwrap();
+    until("the hook has moved", async || {
+        host.get(&path).await["reroutes"][0] != Value::Null
+    })
+    .await;
     expect_problems(&host, "", &["delivery_paused"]).await;
     host.expect("new", &[]).await;
 

@@ -33,7 +33,9 @@ use tokio_postgres::types::FromSqlOwned;
 use tokio_postgres::{Client, NoTls};
 
 use super::{Postgres, install};
+use crate::machine::reserve_slot;
 use crate::store::{Backend as _, Kept, Key, NewHook, Settings};
+use crate::wait::{HANG_TIMEOUT, until};
 
 type Delivery = DueDelivery<Key>;
 
@@ -48,6 +50,9 @@ impl Database {
     /// With the current schema. A copy takes an eighth of the CPU time of the migrations.
     pub(in crate::store) async fn create() -> Self {
         static TEMPLATE: OnceCell<String> = OnceCell::const_new();
+
+        // Before the template, for which the tests that hold the slots may be waiting.
+        reserve_slot();
         let template = TEMPLATE.get_or_init(async || {
             let database = Self::empty("").await;
             install(&database.url, &[], &[]).await.unwrap();
@@ -67,6 +72,8 @@ impl Database {
 
     async fn empty(options: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
+
+        reserve_slot();
         let server = std::env::var("POSTGRES_URL")
             .expect("POSTGRES_URL is not set: run this test under scripts/with_postgres.sh");
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -127,7 +134,10 @@ impl Session {
         tokio::spawn(connection);
         let session = Self(client);
         session
-            .run("SET search_path = dispatch, public; SET statement_timeout = '60s'")
+            .run(&format!(
+                "SET search_path = dispatch, public; SET statement_timeout = {}",
+                HANG_TIMEOUT.as_millis()
+            ))
             .await;
         session
     }
@@ -159,15 +169,6 @@ impl Session {
         self.get("SELECT ARRAY(SELECT convert_from(body, 'UTF8') FROM hooks ORDER BY seq)")
             .await
     }
-}
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !condition().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), wait).await.expect(what);
 }
 
 async fn open(url: &str, settings: &Settings) -> Postgres {

@@ -71,7 +71,7 @@ impl Keys {
 
 #[test]
 fn duplicates_match_a_model_across_restarts_failures_and_expiry() {
-    for seed in 0..sized(2, 8) {
+    for seed in 0..sized(1, 8) {
         let mut random = fastrand::Rng::with_seed(seed);
         let (mut keys, mut model) = (Keys::new(), HashMap::new());
         for step in 0..3_000 {
