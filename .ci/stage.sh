@@ -295,6 +295,10 @@ stage_archive() {
 
 stage_older_release() {
     local older
+    step "0.1.2"
+    older=$(BASELINE=2b231882 scripts/baseline.sh)
+    upgrades "$older" | scenarios
+
     step "0.1.1, whose nodes keep running during the migration"
     older=$(BASELINE=ce319c1 scripts/baseline.sh)
     upgrades "$older" | scenarios
