@@ -6,6 +6,7 @@ own queues, and only those, however it ends.
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -56,6 +57,8 @@ def run(name: str, arguments: list[str], status: int, interrupt: bool = False) -
         output, _ = suite.communicate()
     if suite.returncode != status:
         sys.exit(f"{output}\n{name}: exit status {suite.returncode}, expected {status}")
+    if status == 0 and not re.search(r"\b[1-9]\d* passed;", output):
+        sys.exit(f"{output}\n{name}: no test was executed")
     if queues() != before:
         sys.exit(f"{name}: expected the queues {before}, found {queues()}")
     print(f"{name}: no queue is left")
