@@ -1,22 +1,31 @@
 #!/usr/bin/env bash
 # Usage: stage.sh FUNCTION
 #
-# The commands of the stages. plan.toml has their order and prerequisites.
+# The commands of the stages. plan.toml has their order and prerequisites. A command that fails
+# does not end its stage, so that one run reports every failure.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/ci.sh
-trap end_step EXIT
 
 export TEST_SIZE=${TEST_SIZE:-full}
 # Nobody edits the checkout there, and the cache makes the first build slower.
 [ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
 
 # The scripts use these programs instead of building their own.
-export PROGRAMS
+export PROGRAMS TEST_PROGRAMS
 PROGRAMS=$(target_dir)/programs/debug
+TEST_PROGRAMS=$(target_dir)/test-programs.json
 dispatcher=$PROGRAMS/dispatcher
 
 ## Builds
+
+stage_default_tests() {
+    cargo test --no-run --locked
+}
+
+stage_test_programs() {
+    cargo test --workspace --no-run --locked --message-format json-render-diagnostics >"$TEST_PROGRAMS"
+}
 
 stage_programs() {
     scripts/programs.sh
@@ -28,7 +37,7 @@ stage_baseline() {
 
 stage_clippy() {
     step "the workspace"
-    cargo clippy --workspace --all-targets --locked -- -D warnings
+    cargo clippy --workspace --all-targets --keep-going --locked -- -D warnings
 
     step "optional features"
     scripts/features.sh
@@ -44,10 +53,6 @@ stage_clippy() {
 
 stage_api() {
     scripts/api.sh
-}
-
-stage_test_programs() {
-    cargo test --workspace --no-run --locked
 }
 
 ## Checks of the sources
@@ -85,10 +90,14 @@ stage_configs() {
 
 stage_editing() {
     step clippy
-    cargo clippy --all-targets --locked -- -D warnings
+    cargo clippy --all-targets --keep-going --locked -- -D warnings
 
     step "the tests of cargo test"
     TEST_SIZE=small scripts/run_tests.py
+
+    # They match the texts of failures, so any rewording can break one.
+    step "all mutants of the reference plugin"
+    TEST_SIZE=full cargo test --locked --test mutants
 }
 
 ## Checks of the programs
@@ -111,7 +120,7 @@ stage_manual() {
     scripts/manual.sh
 
     step "the demo, outside the checkout"
-    run_demo "$dispatcher"
+    (run_demo "$dispatcher")
 
     step "the quickstart, tenants, send and a backup, in bash and zsh"
     scripts/story.sh
@@ -182,15 +191,24 @@ transfers() { # BASELINE
 
 ## Tests
 
+# Runs a command with macOS's default limit of open files, and prints the time of each program.
+readme_command() { # COMMAND
+    local host
+    host=$(rustc --print host-tuple | tr '[:lower:].-' '[:upper:]__')
+    step "$1"
+    env "CARGO_TARGET_${host}_RUNNER=.ci/timed.sh" bash -c "ulimit -Sn 256 && $1" </dev/null
+}
+
 stage_test() {
     local commands command
     # Taken from the README itself, so that what it says is what is run.
     # shellcheck disable=SC2016 # The backticks are Markdown.
     commands=$(sed -n '/^```console$/,/^```$/p' README.md | sed -n 's/^\$ //p')
-    [ "$(wc -l <<<"$commands")" -ge 2 ] || fail "README.md: expected the demo and the test command"
+    [ "$(wc -l <<<"$commands")" -ge 2 ] || fail "README.md: expected the tour and the test command"
+    grep -qx 'cargo test' <<<"$commands" || fail "README.md: expected the command 'cargo test'"
+
     while IFS= read -r command; do
-        step "$command"
-        bash -c "$command" </dev/null
+        readme_command "${command/#cargo test/cargo test --no-fail-fast}"
     done <<<"$commands"
 }
 
@@ -202,6 +220,8 @@ stage_ignored() {
 }
 
 stage_examples() {
+    readme_command "cargo run --example demo"
+
     step "the embedding example"
     scripts/embedded.sh
 
@@ -329,6 +349,26 @@ stage_outages() {
     done
 }
 
+# The other stages have fixed seeds, so that a failure there results from the change under test.
+stage_seeds() {
+    local seed=${SEED:-$((RANDOM << 15 | RANDOM))}
+    local variables=(
+        TEST_SIZE=small
+        "CONFORMANCE_SEED=$seed"
+        "PROPTEST_RNG_SEED=$seed"
+        "WORKER_CHAOS_SEED=$seed"
+        "API_SEEDS=$seed..$((seed + 40))"
+        "BREAKER_SEEDS=$seed..$((seed + 7))"
+        "ROLE_SEEDS=$seed..$((seed + 2))"
+        "ROUTING_SEEDS=$seed..$((seed + 4))"
+        "SIMULATION_SEEDS=$seed..$((seed + 40))"
+    )
+
+    step "random seeds; to repeat them: SEED=$seed .ci/run seeds"
+    echo "${variables[*]}"
+    env "${variables[@]}" scripts/run_tests.py
+}
+
 stage_fauxqs() {
     scripts/with_emulator.sh fauxqs .ci/stage.sh on_fauxqs
 }
@@ -345,8 +385,8 @@ stage_containers() {
     fi
     # Debian's nats-server starts a service on the default port.
     export COMPOSE_FILE=docker-compose.integration.yml NATS_PORT=14222
-    trap 'end_step; docker compose down --volumes' EXIT
-    docker compose up --detach --wait sqs nats kafka
+    trap 'docker compose down --volumes' EXIT
+    docker compose up --detach --wait sqs nats kafka || return
 
     step "NATS"
     python3 scripts/nats_stream.py "$NATS_PORT"
@@ -358,4 +398,6 @@ stage_containers() {
     KAFKA_BROKERS=127.0.0.1:9092 scripts/run_tests.py sink-kafka/conformance_live
 }
 
+keep_going
 "$1"
+report_failures

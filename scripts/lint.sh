@@ -18,7 +18,10 @@ mapfile -t python < <(files '*.py')
 mapfile -t shell < <(files '*.sh' .ci/run)
 
 use_python
+
+keep_going
 .venv/bin/shellcheck --external-sources "${shell[@]}"
 .venv/bin/ruff check "${python[@]}"
 .venv/bin/ruff format --check "${python[@]}"
 .venv/bin/mypy --strict "${python[@]}"
+report_failures

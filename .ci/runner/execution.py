@@ -16,8 +16,10 @@ from .results import Result, Results, Status
 
 CHECKS_AT_ONCE = 2
 # A stage that hangs must end early enough for its output to be seen. Builds have no limit.
-CHECK_TIMEOUT_SECONDS = 30 * 60
+CHECK_TIMEOUT_SECONDS = 40 * 60
 STOP_TIMEOUT_SECONDS = 10
+# `cargo test` has released its build lock when it prints this.
+TESTS_HAVE_STARTED = b" Running unittests "
 
 
 class CompiledUnits:
@@ -46,6 +48,11 @@ class Job:
     process: subprocess.Popen[bytes]
     log: Path
     started_at: float
+
+    def needs_build_lock(self) -> bool:
+        return (
+            self.stage.calls_cargo and TESTS_HAVE_STARTED not in self.log.read_bytes()
+        )
 
     def send(self, number: signal.Signals) -> None:
         with suppress(ProcessLookupError):
@@ -77,13 +84,18 @@ class Execution:
         pending = list(stages)
         try:
             while True:
+                waiting: list[Stage] = []
                 for stage in pending.copy():
-                    is_ready = all(results[name].has_passed for name in stage.after)
-                    if is_ready and self._has_room(stage):
+                    if not all(results[name].has_passed for name in stage.after):
+                        continue
+                    if self._has_room(stage, waiting):
                         pending.remove(stage)
                         self._start(stage)
+                    else:
+                        waiting.append(stage)
                 if not self._jobs:
                     return
+
                 time.sleep(0.2)
                 for job in self._jobs.copy():
                     if result := self._poll(job):
@@ -97,13 +109,25 @@ class Execution:
             for job in self._jobs:
                 job.reap()
 
-    def _has_room(self, stage: Stage) -> bool:
-        running = [
-            job.stage for job in self._jobs if job.stage.is_build == stage.is_build
-        ]
-        if stage.is_build or any(it.is_exclusive for it in [stage, *running]):
-            return not running
-        return len(running) < CHECKS_AT_ONCE
+    def _has_room(self, stage: Stage, waiting: Sequence[Stage]) -> bool:
+        """`waiting` has the earlier stages that lack only room. This one must not delay them further."""
+        is_building = any(job.stage.is_build for job in self._jobs)
+        if stage.is_build:
+            return not (
+                is_building
+                or any(it.calls_cargo for it in waiting)
+                or any(job.needs_build_lock() for job in self._jobs)
+            )
+
+        if stage.calls_cargo and is_building:
+            return False
+        if any(it.is_exclusive for it in waiting):
+            return False
+
+        checks = [job.stage for job in self._jobs if not job.stage.is_build]
+        if any(it.is_exclusive for it in [stage, *checks]):
+            return not checks
+        return len(checks) < CHECKS_AT_ONCE
 
     def _start(self, stage: Stage) -> None:
         log = self._logs / f"{stage.name}.log"

@@ -16,6 +16,7 @@ class Stage:
     groups: Sequence[str] = (DEFAULT_GROUP,)
     is_build: bool = False
     is_exclusive: bool = False
+    calls_cargo: bool = False
     after: Sequence[str] = ()
     needs: Sequence[str] = ()
 

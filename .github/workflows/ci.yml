@@ -101,9 +101,7 @@ jobs:
       - run: rustup default 1.95
       - run: cargo build --locked --bins
       - run: target/debug/dispatcher demo
-      - name: cargo test
-        # The default limit of 256 open files is too low for tests that run side by side.
-        run: ulimit -n 10240 && cargo test --locked --no-fail-fast
+      - run: cargo test --locked --no-fail-fast
 
   archive:
     if: github.ref_type == 'tag'

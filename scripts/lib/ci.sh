@@ -19,6 +19,28 @@ end_step() {
     step_name=
 }
 
+# Replaces `set -e`: a command that fails is recorded, and the next one runs. The script must end with
+# `report_failures`.
+keep_going() {
+    failures=
+    set +e -E
+    trap 'record_failure $?' ERR
+}
+
+record_failure() { # STATUS
+    # A subshell cannot set the variable, so it passes the failure on to its parent.
+    [ "$BASHPID" = $$ ] || exit "$1"
+    failures+="== FAILED: ${step_name:-$BASH_COMMAND}"$'\n'
+}
+
+report_failures() {
+    end_step
+    [ -n "$failures" ] || return 0
+    # A function whose last command fails records that failure again.
+    printf '\n%s' "$failures" | uniq >&2
+    exit 1
+}
+
 fail() {
     echo "${0##*/}: $*" >&2
     exit 1
