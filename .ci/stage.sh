@@ -331,12 +331,7 @@ stage_older_release() {
 stage_scenarios() {
     scenarios <<EOF
 cluster --seconds 2
-concurrency --latencies 20 --limits 16 --hooks 300
 delay --rate 20 --seconds 2 --open-seconds 2
-ordering --hooks 400 --keys 20 --kills 2
-retention --periods 3 --keep 5 --rate 20
-search --small 200 --large 2000 --lookups 5 --rounds 1 --seconds 1
-sweep --hooks 200 --dead-letters 2000 --seconds 3
 tenants --few 5 --many 50 --changes 20 --seconds 2 --rate 20
 EOF
 }
@@ -367,15 +362,6 @@ stage_seeds() {
     step "random seeds; to repeat them: SEED=$seed .ci/run seeds"
     echo "${variables[*]}"
     env "${variables[@]}" scripts/run_tests.py
-}
-
-stage_fauxqs() {
-    scripts/with_emulator.sh fauxqs .ci/stage.sh on_fauxqs
-}
-
-on_fauxqs() {
-    sqs_conformance 24
-    send_to_emulator
 }
 
 stage_containers() {

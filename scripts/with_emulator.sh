@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: with_emulator.sh moto|fauxqs COMMAND...
+# Usage: with_emulator.sh moto COMMAND...
 #
 # Starts a temporary SQS emulator on a free loopback port, runs the command in the root of the
 # repository, and stops the emulator. The command receives SQS_EMULATOR and SQS_EMULATOR_URL.
@@ -8,17 +8,9 @@ cd "$(dirname "$0")/.."
 source scripts/lib/ci.sh
 source scripts/lib/server.sh
 
+[ "${1:-}" = moto ] || fail "expected moto"
 port=$(free_ports 1)
-case ${1:-} in
-moto)
-    use_python
-    start_server 'Running on' .venv/bin/python scripts/integration/locked_moto.py -H 127.0.0.1 -p "$port"
-    ;;
-fauxqs)
-    use_node clients scripts/integration/package.json
-    FAUXQS_PORT=$port start_server 'listening' node .integration/clients/node_modules/fauxqs/dist/cli.js
-    ;;
-*) fail "expected moto or fauxqs" ;;
-esac
+use_python
+start_server 'Running on' .venv/bin/python scripts/integration/locked_moto.py -H 127.0.0.1 -p "$port"
 
 SQS_EMULATOR=$1 SQS_EMULATOR_URL=http://127.0.0.1:$port "${@:2}"

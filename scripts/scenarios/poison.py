@@ -39,6 +39,4 @@ async def run(args: Namespace) -> None:
 
         longest = max(hook.delivery_delay for hook in good)
         table = Table("longest wait", "requests", f"within {TARGET} s")
-        table.row(
-            f"{longest:.1f} s", len(destination.requests), verdict(longest <= TARGET)
-        )
+        table.row(f"{longest:.1f} s", destination.requests, verdict(longest <= TARGET))

@@ -107,7 +107,7 @@ async def run(args: Namespace) -> None:
             async with cluster.phase("swap"):
                 await cluster.roll_out(routes("next", new), nodes)
                 await cluster.wait_for_active(NODES)
-            requests_at_old = len(old.requests)
+            requests_at_old = old.requests
             async with cluster.phase("canary"):
                 await cluster.roll_out(routes("typo", wrong), nodes[-1:])
                 await cluster.wait_for_active(NODES - 1)
@@ -120,6 +120,6 @@ async def run(args: Namespace) -> None:
 
         await bed.ledger.verify()
         require(not wrong.requests, "the canary's destination received hooks")
-        require(len(old.requests) == requests_at_old, "the swap did not take effect")
+        require(old.requests == requests_at_old, "the swap did not take effect")
         print(f"all {len(bed.ledger.hooks)} hooks arrived in order")
         print(f"duplicates: {bed.ledger.duplicates}; dead letters: 0")

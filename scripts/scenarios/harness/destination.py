@@ -11,7 +11,7 @@ import ssl
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Self
@@ -36,13 +36,10 @@ class Behavior:
 
     latency: float = 0
     jitter: float = 0
-    # Of each message, and of whole batches. A failed message is not stored.
+    # Of each message. A failed message is not stored.
     failure_rate: float = 0
-    batch_failure_rate: float = 0
     # The request is stored, and its connection is reset.
     lost_response_rate: float = 0
-    # Requests queue for this before they are served.
-    workers: asyncio.Semaphore | None = None
 
 
 class Reply(Enum):
@@ -85,24 +82,15 @@ class Fault:
         self._held = [each for each in self._held if each is not request]
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
-    started_at: float
-    ended_at: float
-
-
 class Destination:
     def __init__(self, bed: Testbed, url: str, behavior: Behavior) -> None:
         self.url = url
         self.rng = random.Random()
         # The first that affects a message applies.
         self.faults: list[Fault] = []
-        self.requests: list[Request] = []
+        self.requests = 0
         # The credentials of SQS requests, by the owner of the queue.
         self.signers: defaultdict[str, set[Signer]] = defaultdict(set)
-        # Messages that were not stored, and requests that the node gave up on.
-        self.failures = 0
-        self.abandoned = 0
         self._behavior = behavior
         self._ledger = bed.ledger
 
@@ -167,9 +155,6 @@ class Destination:
 
     async def _handle_sqs(self, request: web.Request) -> web.Response:
         call = json.loads(await _read_body(request))
-        if self.rng.random() < self._behavior.batch_failure_rate:
-            self.failures += 1
-            return _sqs_error(500, "InternalFailure")
         address = Address.parse(call["QueueUrl"].rpartition("/")[2])
         self.signers[address.owner].add(Signer.of(request))
         entries = call.get("Entries", [call])
@@ -208,14 +193,12 @@ class Destination:
         self, request: web.Request, messages: list[Message], faults: list[Fault | None]
     ) -> list[Reply]:
         behavior, met = self._behavior, {fault for fault in faults if fault}
-        async with behavior.workers or nullcontext():
-            await asyncio.sleep(behavior.latency + self.rng.uniform(0, behavior.jitter))
+        await asyncio.sleep(behavior.latency + self.rng.uniform(0, behavior.jitter))
         # The entries of a batch wait together.
         await asyncio.gather(*(fault.hold(request) for fault in met if fault.delay))
-        self.requests.append(Request(messages[0].requested_at, time.monotonic()))
+        self.requests += 1
         if request.transport is None:
             # The node timed out or was killed while it waited, possibly long ago.
-            self.abandoned += 1
             return [Reply.FAIL] * len(messages)
 
         replies = list(map(self._reply, messages, faults))
@@ -225,8 +208,6 @@ class Destination:
         for message, reply in zip(messages, replies, strict=True):
             if reply == Reply.STORE:
                 self._ledger.record_arrival(message, loses_response)
-            else:
-                self.failures += 1
         if loses_response:
             request.transport.abort()
         for fault in met:

@@ -4,14 +4,12 @@ import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 import psycopg
 
 from .checks import poll, require
-from .servers import start_server
 from .testbed import HOST, Testbed, run_command
 
 OWNER_ROLE = "postgres"
@@ -31,13 +29,6 @@ def program_directory() -> Path:
     installed = list(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     require(bool(installed), "initdb not found: install PostgreSQL or set POSTGRES_BIN")
     return max(installed).parent
-
-
-@dataclass(frozen=True)
-class Usage:
-    cpu_seconds: float
-    # The private memory of the largest session.
-    most_bytes: int
 
 
 class Server:
@@ -146,18 +137,6 @@ class Server:
             AS 'SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint + {days * 86_400_000}'
         """)
 
-    async def usage(self) -> Usage:
-        """Of the nodes' sessions."""
-        ticks, most = 0, 0
-        for pid in await self.query(
-            f"SELECT pid FROM pg_stat_activity WHERE usename = '{NODE_ROLE}'"
-        ):
-            stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += int(stat[11]) + int(stat[12])
-            status = Path(f"/proc/{pid}/status").read_text()
-            most = max(most, int(status.partition("RssAnon:")[2].split()[0]) * 1024)
-        return Usage(ticks / os.sysconf("SC_CLK_TCK"), most)
-
     @asynccontextmanager
     async def open_snapshot(self) -> AsyncIterator[None]:
         url = connection_url(OWNER_ROLE, self)
@@ -184,20 +163,6 @@ class Server:
     async def _run(self, program: str, *arguments: str) -> None:
         path = program_directory() / program
         await run_command(path, f"--pgdata={self._data}", *arguments, user=SYSTEM_USER)
-
-
-async def start_session_pooler(bed: Testbed, server: Server, size: int) -> str:
-    """Starts PgBouncer, and returns the nodes' URL."""
-    port, users = bed.reserve_port(), bed.directory / "pooler-users"
-    users.write_text(f'"{NODE_ROLE}" ""')
-    config = bed.directory / "pooler.ini"
-    config.write_text(
-        f"[databases]\npostgres = host={HOST} port={server.port}\n"
-        f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
-        f"auth_type = trust\nauth_file = {users}\ndefault_pool_size = {size}\n"
-    )
-    await start_server(bed, port, "pgbouncer", config, user=SYSTEM_USER)
-    return f"postgres://{NODE_ROLE}@{HOST}:{port}/postgres?sslmode=disable"
 
 
 def connection_url(role: str, *servers: Server, database: str = "postgres") -> str:

@@ -15,7 +15,6 @@ async def start_process(
     name: str,
     *command: str | Path,
     env: dict[str, str] = ENVIRONMENT,
-    user: str | None = None,
 ) -> asyncio.subprocess.Process:
     """Runs `command` until the end of the test, with its output in NAME.log."""
     program = shutil.which(command[0], path=f"{os.environ['PATH']}:/usr/sbin")
@@ -23,7 +22,7 @@ async def start_process(
         raise ScenarioError(f"{command[0]} is not installed")
     with (bed.directory / f"{name}.log").open("ab") as log:
         process = await asyncio.create_subprocess_exec(
-            program, *command[1:], stdout=log, stderr=log, env=env, user=user
+            program, *command[1:], stdout=log, stderr=log, env=env
         )
     bed.cleanup.push_async_callback(kill, process)
     return process
@@ -40,11 +39,10 @@ async def start_server(
     port: int,
     *command: str | Path,
     env: dict[str, str] = ENVIRONMENT,
-    user: str | None = None,
 ) -> None:
     """Returns when the server listens on `port`. Its log is named after the program."""
     name = Path(command[0]).name
-    process = await start_process(bed, name, *command, env=env, user=user)
+    process = await start_process(bed, name, *command, env=env)
     async for _ in poll(f"{name} to listen"):
         require(process.returncode is None, f"{name} exited")
         with suppress(ConnectionError):

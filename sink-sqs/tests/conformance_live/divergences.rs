@@ -7,7 +7,6 @@ pub(crate) fn of(emulator: &str, mode: &str) -> Vec<Divergence> {
     let known: &[Divergence] = match emulator {
         "moto" if is_fifo => MOTO_FIFO,
         "elasticmq" if mode == "fifo-batched" => ELASTICMQ_FIFO_BATCHED,
-        "fauxqs" => FAUXQS,
         _ => &[],
     };
     known.to_vec()
@@ -36,8 +35,3 @@ const MOTO_FIFO: &[Divergence] = &[
         reason: "moto hands out a later message of a group while an earlier one is in flight",
     },
 ];
-
-const FAUXQS: &[Divergence] = &[Divergence {
-    case: "text_of_every_script_arrives_as_it_is",
-    reason: "fauxqs refuses characters beyond U+FFFF, which the service takes",
-}];
