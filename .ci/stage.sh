@@ -376,7 +376,7 @@ stage_containers() {
 
     step "NATS"
     python3 scripts/nats_stream.py "$NATS_PORT"
-    NATS_URL=127.0.0.1:$NATS_PORT scripts/run_tests.py sink-nats/it -- --ignored a_named_server
+    NATS_URL=127.0.0.1:$NATS_PORT scripts/run_tests.py sink-nats/it -- --ignored the_server_at_nats_url
 
     SQS_EMULATOR=floci SQS_EMULATOR_URL=http://127.0.0.1:4566 sqs_conformance 8
 
