@@ -1,4 +1,4 @@
-//! The HTTP/1 server of the mock destinations and of the floor.
+//! The HTTP/1 server of the mock destinations.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures `dispatcher serve` under webhook traffic, beside Bento, a floor or a baseline
+    /// Measures `dispatcher serve` under webhook traffic, beside Bento or a baseline
     Service(service::Options),
     /// Compares clients that send to SQS
     Run(run::Options),
@@ -51,8 +51,6 @@ enum Command {
     Consumer(consume::client::Options),
     /// Compares `dispatcher send` with batches of aws-sdk-sqs that are filled by hand
     Send(send::Options),
-    /// Forwards webhooks from memory, with no store and no verification
-    Floor(service::floor::Options),
     /// Runs the queue server on a free port until its standard input ends
     Server {
         /// The directory of certificate.pem and key.pem; default: plain HTTP
@@ -108,7 +106,6 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
         Command::Consume(options) => consume::run(&options),
         Command::Consumer(options) => consume::client::run(&options),
         Command::Send(options) => send::run(&options),
-        Command::Floor(options) => service::floor::run(options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),
         Command::Client {
             kind,

@@ -27,7 +27,7 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [256, 1_024, 16_384, 262_144])]
     sizes: Vec<usize>,
     /// The sizes that are measured with TLS too, by default two: what it adds to a request
-    /// and what to its bytes. The floor speaks plain HTTP only
+    /// and what to its bytes
     #[arg(long, value_delimiter = ',', default_values_t = [1_024, 16_384])]
     tls_sizes: Vec<usize>,
     /// Only these clients
@@ -35,8 +35,7 @@ pub(crate) struct Options {
     clients: Vec<Kind>,
 }
 
-const SENDERS: [Kind; 8] = [
-    Kind::Floor,
+const SENDERS: [Kind; 7] = [
     Kind::SinkBatched,
     Kind::SinkSingle,
     Kind::SdkBatched,
@@ -83,9 +82,6 @@ fn measure(
     let mut series = Series::new(size, server.is_tls());
     for round in 1..=options.rounds() {
         for &kind in clients {
-            if server.is_tls() && kind == Kind::Floor {
-                continue;
-            }
             let measured = client(kind, server, size, options.messages(kind, size))?;
             eprintln!(
                 "{}, round {round}: {kind:<42} {:>9.1} µs {:>9.0} messages/s",
@@ -131,9 +127,7 @@ fn send(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Fail
 fn messages(kind: Kind, size: usize) -> usize {
     // What a message costs beside its bytes, and per KiB, in microseconds.
     let (own, per_kib) = match kind {
-        Kind::Floor | Kind::SinkBatched | Kind::SenderHooks | Kind::Sender | Kind::SdkPlain => {
-            (15, 12)
-        }
+        Kind::SinkBatched | Kind::SenderHooks | Kind::Sender | Kind::SdkPlain => (15, 12),
         Kind::SdkBatched => (40, 16),
         Kind::SinkSingle => (60, 14),
         Kind::SdkSingle => (200, 16),

@@ -70,6 +70,7 @@ pub(crate) fn message<'a>(hook: &'a Envelope, ctx: &'a DeliveryContext) -> Messa
 }
 
 /// How many messages of hooks of this size fit in one request, 10 at most.
+#[cfg(feature = "peers")]
 pub(crate) fn per_request(size: usize) -> usize {
     let services = HostServices::new();
     let hook = hook(&services, 0, Bytes::from(vec![b'x'; size]));

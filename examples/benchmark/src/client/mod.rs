@@ -1,6 +1,5 @@
 //! The clients that send. Each keeps 8 requests in flight on one thread.
 
-mod floor;
 #[cfg(feature = "peers")]
 pub(crate) mod sdk;
 pub(crate) mod sender;
@@ -35,8 +34,6 @@ pub(crate) const REGION: &str = "us-east-1";
 /// A client that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// The lower bound: batches over hand-written sockets
-    Floor,
     /// sink-sqs as a dispatcher uses it
     SinkBatched,
     /// sink-sqs with `batch = false`
@@ -56,7 +53,6 @@ pub(crate) enum Kind {
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Floor => "hand-written sockets, batches (the floor)",
             Self::SinkBatched => "sink-sqs, batched",
             Self::SinkSingle => "sink-sqs, single",
             Self::SdkBatched => "aws-sdk-sqs, batches by hand",
@@ -133,7 +129,6 @@ pub(crate) async fn measure(
     };
     let meter = Arc::clone(&job.meter);
     match kind {
-        Kind::Floor => floor::run(job).await?,
         Kind::SinkBatched => sink::run(job, true).await?,
         Kind::SinkSingle => sink::run(job, false).await?,
         Kind::SenderHooks => {

@@ -4,7 +4,6 @@
 mod bento;
 mod destination;
 mod expiry;
-pub(crate) mod floor;
 mod ledger;
 mod load;
 mod node;
@@ -269,7 +268,6 @@ fn run_trial(options: &Options, setup: Setup) -> Result<Sample, Failure> {
     let trial = Trial::new(options, setup.case, options.duration(setup))?;
     let store = options.store(setup)?;
     let sample = match setup.system {
-        System::Floor => return trial.run_floor(),
         System::Bento => return trial.run_bento(options.bento()?, None),
         System::BentoBuffer => {
             store.remove()?;

@@ -19,8 +19,6 @@ pub(super) enum System {
     Bento,
     /// Bento with its SQLite buffer
     BentoBuffer,
-    /// Forwarding from memory, with no store and no verification
-    Floor,
 }
 
 impl System {
@@ -48,7 +46,6 @@ impl System {
             Self::PostgresAuto => r#"Dispatcher, PostgreSQL, `"auto"`"#,
             Self::Bento => "Bento, no buffer",
             Self::BentoBuffer => "Bento, SQLite buffer",
-            Self::Floor => "Floor",
         }
     }
 
@@ -60,7 +57,6 @@ impl System {
             }
             Self::Bento => "Delivered; not verified or stored",
             Self::BentoBuffer => "Written; not verified or synced",
-            Self::Floor => "In memory; not verified or stored",
         }
     }
 }
@@ -113,7 +109,7 @@ impl Case {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Sqs,
     Http,
@@ -171,7 +167,7 @@ impl fmt::Display for Setup {
 }
 
 /// A value's name on the command line.
-pub(super) fn name(value: impl ValueEnum) -> String {
+fn name(value: impl ValueEnum) -> String {
     value
         .to_possible_value()
         .map_or_else(String::new, |value| value.get_name().to_owned())

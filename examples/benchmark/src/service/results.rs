@@ -67,7 +67,7 @@ impl Results {
         let cases = [DESTINATIONS.as_slice(), &[Case::Github]].concat();
         let labels = ["System", "Relative to"];
         let mut table = Table::new(&labels, cases.iter().map(|case| case.title()));
-        for other in [System::Bento, System::BentoBuffer, System::Floor] {
+        for other in [System::Bento, System::BentoBuffer] {
             for ours in dispatchers() {
                 let ratio = |&case| {
                     self.ratio_and_range(Setup::current(case, ours), Setup::current(case, other))

@@ -12,8 +12,8 @@ use super::expiry::Expiry;
 use super::ledger::Ledger;
 use super::load::{self, Extent, Load};
 use super::node::{Config, DEFAULT_KEEP, Node};
-use super::plan::{Case, name};
-use super::program::{Program, free_addr};
+use super::plan::Case;
+use super::program::Program;
 use super::store::Store;
 use super::traffic::Traffic;
 use super::{bento, wrk};
@@ -103,15 +103,6 @@ impl<'a> Trial<'a> {
         })
     }
 
-    pub(super) fn run_floor(&self) -> Result<Sample, Failure> {
-        let addr = free_addr()?;
-        let mut command = Command::new(std::env::current_exe()?);
-        command
-            .args(["floor", "--listen", &addr.to_string()])
-            .args([name(self.destination.protocol), self.destination.url()]);
-        self.run_program(&Program::start_at(&mut command, self.directory, addr)?)
-    }
-
     pub(super) fn run_bento(&self, bento: &Path, buffer: Option<&Path>) -> Result<Sample, Failure> {
         let program = bento::start(
             bento,
@@ -120,13 +111,10 @@ impl<'a> Trial<'a> {
             self.connections,
             buffer,
         )?;
-        self.run_program(&program)
-    }
 
-    fn run_program(&self, program: &Program) -> Result<Sample, Failure> {
-        self.warm_up(program)?;
-        let load = || self.apply_load(program);
-        Ok(self.measure(program, None, load)?.sample)
+        self.warm_up(&program)?;
+        let load = || self.apply_load(&program);
+        Ok(self.measure(&program, None, load)?.sample)
     }
 
     pub(super) fn run_dispatcher(
