@@ -331,6 +331,7 @@ stage_older_release() {
 stage_scenarios() {
     scenarios <<EOF
 cluster --seconds 2
+database --checks takeover
 delay --rate 20 --seconds 2 --open-seconds 2
 tenants --few 5 --many 50 --changes 20 --seconds 2 --rate 20
 EOF

@@ -3,6 +3,7 @@
 Each check starts its own server:
   replication  ten days with keep = "1d" under a publication of all tables
   connections  sessions of a node while the synchronous standby is away
+  takeover     time until the unordered claims of a killed node are delivered
   snapshot     buffers per hook of one strictly ordered key, beside an open snapshot
 
 Fails if a hook is lost, if logical replication or retention stops, or if a node exceeds
@@ -16,7 +17,7 @@ from dataclasses import dataclass
 
 from .harness.checks import poll, require
 from .harness.destination import Destination, Fault, Reply, SinkKind
-from .harness.ledger import Hook
+from .harness.ledger import NEVER, Hook
 from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.postgres import (
@@ -51,8 +52,8 @@ class Cluster:
         config["store"] |= store
         return config
 
-    async def start(self, config: Config) -> Node:
-        return await Node.start(self.bed, config, "node")
+    async def start(self, config: Config, name: str = "node") -> Node:
+        return await Node.start(self.bed, config, name)
 
     def sender(self, *nodes: Node) -> HttpSender:
         return HttpSender(self.bed, *nodes)
@@ -114,6 +115,23 @@ async def connections(cluster: Cluster) -> str:
     return f"{most} of {MAX_CONNECTIONS} sessions"
 
 
+async def takeover(cluster: Cluster) -> str:
+    """The unordered claims of a node that is killed."""
+    await cluster.server.wait_until(
+        "now() > pg_postmaster_start_time() + interval '15 s'", "a lease period"
+    )
+    victim = await cluster.start(cluster.config(), "victim")
+    with cluster.destination.inject(Fault(delay=NEVER)):
+        await send_all(cluster.sender(victim), new_hooks(12))
+        await cluster.server.wait_until("count(node) = 12 FROM deliveries", "claims")
+        await cluster.start(cluster.config(), "survivor")
+        await victim.kill()
+    killed_at = time.monotonic()
+    await cluster.server.wait_until("bool_and(state = 1) FROM deliveries", "delivery")
+    await cluster.bed.ledger.verify()
+    return f"delivered after {time.monotonic() - killed_at:.1f} s"
+
+
 async def count_buffers(server: Server) -> None:
     await server.restart_with(shared_preload_libraries="pg_stat_statements")
     await server.query("CREATE EXTENSION pg_stat_statements SCHEMA public")
@@ -159,7 +177,9 @@ async def snapshot(cluster: Cluster) -> str:
     )
 
 
-CHECKS = {check.__name__: check for check in (replication, connections, snapshot)}
+CHECKS = {
+    check.__name__: check for check in (replication, connections, takeover, snapshot)
+}
 
 
 def add_arguments(parser: ArgumentParser) -> None:
