@@ -333,6 +333,7 @@ stage_scenarios() {
 cluster --seconds 2
 database --checks takeover
 delay --rate 20 --seconds 2 --open-seconds 2
+sweep --hooks 200 --dead-letters 2000 --seconds 3
 tenants --few 5 --many 50 --changes 20 --seconds 2 --rate 20
 EOF
 }
