@@ -353,6 +353,7 @@ stage_seeds() {
         TEST_SIZE=small
         "CONFORMANCE_SEED=$seed"
         "PROPTEST_RNG_SEED=$seed"
+        "SHUTTLE_RANDOM_SEED=$seed"
         "WORKER_CHAOS_SEED=$seed"
         "API_SEEDS=$seed..$((seed + 40))"
         "BREAKER_SEEDS=$seed..$((seed + 7))"

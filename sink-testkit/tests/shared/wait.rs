@@ -14,6 +14,7 @@ pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
 const FIRST_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_EXTRA_DELAY: Duration = Duration::from_secs(1);
 
 /// Repeats `check` until it returns a value. Panics with its last error after [`HANG_TIMEOUT`].
 pub(crate) async fn eventually<T, E: Display>(mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
@@ -21,6 +22,7 @@ pub(crate) async fn eventually<T, E: Display>(mut check: impl AsyncFnMut() -> Re
     let mut interval = FIRST_INTERVAL;
 
     loop {
+        let began = Instant::now();
         match check().await {
             Ok(value) => return value,
             Err(error) => assert!(
@@ -29,8 +31,8 @@ pub(crate) async fn eventually<T, E: Display>(mut check: impl AsyncFnMut() -> Re
             ),
         }
 
-        // Frequent checks would take CPU time from the work that they wait for.
-        sleep(interval).await;
+        // Frequent or slow checks would take CPU time from the work that they wait for.
+        sleep(interval + (began.elapsed() * 3).min(MAX_EXTRA_DELAY)).await;
         interval = (interval * 2).min(MAX_INTERVAL);
     }
 }
