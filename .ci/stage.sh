@@ -359,7 +359,8 @@ stage_seeds() {
         "BREAKER_SEEDS=$seed..$((seed + 7))"
         "ROLE_SEEDS=$seed..$((seed + 2))"
         "ROUTING_SEEDS=$seed..$((seed + 4))"
-        "SIMULATION_SEEDS=$seed..$((seed + 40))"
+        # A smaller sample could miss the share of seeds that must meet the delay bounds by chance.
+        "SIMULATION_SEEDS=$seed..$((seed + 100))"
     )
 
     step "random seeds; to repeat them: SEED=$seed .ci/run seeds"

@@ -38,6 +38,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    println!("Sending {ORDERS} orders for each tenant, and moving acme to the premium queue.\n");
     let sqs = unreliable_sqs().await?;
     // The test server's settings replace your own AWS variables.
     let services = HostServices::new().with_environment(|name| match name {

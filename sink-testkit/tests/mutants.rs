@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         return sink_testkit::conformance::main(LAZY_POOL, 0);
     }
 
-    let correct_pool = sink_testkit::conformance::main(PoolAdapter::CORRECT, 38);
+    let correct_pool = sink_testkit::conformance::main(PoolAdapter::CORRECT, 39);
     match run_mutants() {
         ExitCode::SUCCESS => correct_pool,
         failure => failure,
@@ -52,7 +52,8 @@ fn main() -> ExitCode {
 fn run_mutants() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // The pool's cases spend most of their time waiting, so many can run in parallel.
-    arguments.test_threads.get_or_insert(12);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    arguments.test_threads = Some(arguments.test_threads.unwrap_or(12).min(6 * cores));
     let runs_all = sized(arguments.filter.is_some(), true);
     let profiles = ReferenceAdapter::honest().profiles();
     let cases = profiles.iter().flat_map(cases_of);

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, receive, receive_one};
-use crate::wait::until;
+use crate::wait::{HANG_TIMEOUT, until};
 
 const RECEIVE: Operation = Operation::ReceiveMessage;
 
@@ -82,7 +82,7 @@ async fn a_deferred_ack_waits_only_while_another_message_could_join_it() {
                 acks.await.into_iter().for_each(|it| it.unwrap().unwrap());
                 drop(sender);
             });
-            move || receiver.recv_timeout(30 * SECOND)
+            move || receiver.recv_timeout(HANG_TIMEOUT)
         });
         match ending {
             "ack" => last.ack_deferred().await.unwrap(),

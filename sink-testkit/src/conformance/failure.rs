@@ -60,7 +60,7 @@ impl Failure {
     }
 
     /// Reports that the rule does not apply to this adapter, for a case that discovers this while
-    /// it runs. The case is ignored with this reason, such as `the schema has no table`.
+    /// it runs. The report gives this reason, such as `the schema has no table`.
     ///
     /// Use it only for optional features. If the fixture lacks something that the profile declares,
     /// use [`Failure::of_kit`].

@@ -26,6 +26,7 @@
 //! | Report | What to do |
 //! |---|---|
 //! | A failure that starts with `kit:` | Fix the fixture or its server. The failure says nothing about the plugin. |
+//! | A secret in `a log record or span` | Remove it from the log. A record of a `RuntimeThread` can also fail the cases that run beside the one that caused it. |
 //! | `the first case failed, so no other case ran` | Fix the fixture or the sink until the suite can read back a delivered message. |
 //! | `only 21 cases ran, but the minimum is 22` | Find the case that no longer applies, or lower the argument of [`main`]. With the filter `::`, the suite lists such cases. |
 //! | `Not claimed by the plugin` | If the plugin has one of the listed features, declare it in the profile. |

@@ -20,6 +20,9 @@ pub(super) const SENT: &str = "messaging_client_sent_messages_total";
 /// The label of that counter that holds the error code. It is empty for a success.
 pub(super) const ERROR: &str = "error_type";
 
+/// Marks the responses in which one case makes the server repeat the fixture's secrets.
+pub(super) const ECHO_MARKER: &str = "gateway-4f81-marker";
+
 type Log = Arc<Mutex<Vec<u8>>>;
 
 /// Captures the metrics, spans and log records of code that runs on this thread.
@@ -138,6 +141,15 @@ impl Observer {
     /// Returns the captured log, with one line per record.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&lock(&self.text)).into_owned()
+    }
+
+    /// Like [`Observer::text`], but omits the records that quote a response with [`ECHO_MARKER`].
+    /// They belong to another case, which decides whether they are allowed.
+    pub(super) fn text_without_echoes(&self) -> String {
+        let text = self.text();
+        text.split_inclusive('\n')
+            .filter(|line| !line.contains(ECHO_MARKER))
+            .collect()
     }
 
     /// Returns the captured log lines at the levels `WARN` and `ERROR`.

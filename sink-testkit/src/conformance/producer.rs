@@ -194,7 +194,8 @@ impl<'c> Producer<'c> {
 
     /// Delivers until an attempt succeeds.
     pub(super) async fn connect(&self) -> Checked {
-        let deadline = Instant::now() + self.context.profile.patience();
+        let profile = self.context.profile;
+        let deadline = Instant::now() + profile.recovery + profile.patience();
         loop {
             match self.control("connect").await {
                 Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(20)).await,

@@ -76,7 +76,7 @@ fn seed_of(test: &str) -> u64 {
 /// ```
 ///
 /// Each case is a test named `mode::case` and takes the usual arguments of `cargo test`. A case
-/// that does not apply to a mode is counted in the summary. A filtered run has no summary, and lists
+/// that does not apply to a mode is counted in the summary. A run with a filter instead lists
 /// such a case as ignored, with the reason. An unfiltered run fails if fewer than `minimum` cases
 /// run in all modes together, so that lost coverage is noticed.
 ///
@@ -215,7 +215,7 @@ pub(super) fn play_all(
     if conclusion.has_failed() {
         return Err(format!("{} cases failed", conclusion.num_failed));
     }
-    let are_all = conclusion.num_filtered_out == 0 && !arguments.list;
+    let are_all = conclusion.num_filtered_out == 0 && !arguments.list && !arguments.bench;
     if are_all {
         println!("{report}");
     }

@@ -80,6 +80,7 @@ pub(crate) const MUTANTS: &[PoolMutant] = &[
     mutant(Bug::KeepsDemotedConnection, "a_failover_needs_no_rebuild", "no longer the primary"),
     mutant(Bug::SkipsLoginAfterIdleClose, LOGIN, "another sender").with(Login::Optional),
     mutant(Bug::SkipsLoginAfterIdleClose, LOGIN, "received and rejected").with(Login::Required),
+    mutant(Bug::LogsPasswordAfterError, LOGIN, "a log record").with(Login::Required),
     mutant(Bug::LogsPasswordOnItsThread, "secrets_are_told_nowhere", "a log record").with(Login::Required),
     lazy(Bug::HandshakeWithoutTimeout, SILENT, "a result by the timeout"),
     lazy(Bug::RefusalIsConfig, STALLED, "a retryable class"),

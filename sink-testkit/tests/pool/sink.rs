@@ -43,6 +43,7 @@ pub(crate) enum Bug {
     IgnoresEof,
     KeepsBrokenConnection,
     KeepsDemotedConnection,
+    LogsPasswordAfterError,
     LogsPasswordOnItsThread,
     ReadsOnce,
     ReconnectsWithoutBackoff,
@@ -172,6 +173,9 @@ impl Publish for Pool {
         let result = self.attempt(&line, deadline).await;
         match self.options.bug.filter(|_| result.is_err()) {
             Some(Bug::Resends) => return self.attempt(&line, deadline).await.or(result),
+            Some(Bug::LogsPasswordAfterError) => {
+                tracing::warn!(password = password_of(&self.options.server))
+            }
             Some(Bug::ErrorLeaksTask) => leak(()),
             Some(Bug::ErrorStartsBusyLoop) => drop(tokio::spawn(spin())),
             _ => {}

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 /// Makes the clock of this single-threaded runtime advance only while its tasks are waiting, and
-/// never faster than real time. Neither slow code nor a busy machine can then trigger a timeout.
+/// never faster than real time. Neither slow code nor a busy machine can then trigger a timeout,
+/// as long as the server runs on this runtime too.
 ///
 /// A paused clock alone would jump to the next timeout whenever a task waits for a socket.
 pub(crate) fn count_only_idle_time() {

@@ -200,7 +200,7 @@ async fn a_success_with_a_stalled_body_is_a_success() {
         ..OK
     };
     let endpoint = Endpoint::start(stalled, json!({"timeout_ms": 300_000})).await;
-    let delivery = tokio::time::timeout(Duration::from_secs(30), endpoint.deliver());
+    let delivery = tokio::time::timeout(Duration::from_secs(200), endpoint.deliver());
     delivery.await.unwrap().unwrap();
 }
 

@@ -5,11 +5,12 @@
 pub(crate) mod server;
 
 use std::future::Future;
-use std::time::Duration;
 
 use dispatch_api::plugin::{BuiltSink, HostServices, Registry};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError};
 use serde_json::{Value, json};
+
+use crate::wait::HANG_TIMEOUT;
 use sink_nats::NatsSink;
 
 pub(crate) const SUBJECT: &str = "hooks.acme";
@@ -56,9 +57,9 @@ pub(crate) fn parts(error: &SinkError) -> (&'static str, Outcome, &str) {
     (error.class().as_str(), error.outcome(), error.code())
 }
 
-/// Awaits `future`, and panics if it takes more than 20 seconds.
+/// Awaits `future`, and panics if it hangs.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(20), future)
+    tokio::time::timeout(HANG_TIMEOUT, future)
         .await
-        .expect("the future completes within 20 s")
+        .expect("the future completes")
 }

@@ -13,7 +13,9 @@ use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, INLINE_MAX};
 use crate::conformance::producer::{Producer, failed, succeeded};
-use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, check, check_eq};
+use crate::conformance::{
+    Capability, Case, Checked, Clock, Failure, StoredMessage, check, check_eq,
+};
 
 pub(super) const CASES: &[Case] = &[
     case!(
@@ -47,7 +49,7 @@ async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked
     all_arrive(context, &non_ascii_deliveries(context)).await
 }
 
-/// Delivers the envelopes, ten at a time, to a new destination, and compares each with its stored
+/// Delivers the envelopes concurrently to a new destination, and compares each with its stored
 /// message.
 async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     let mut sink = context.producer().await?;
@@ -56,8 +58,12 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     }
 
     // All at once, they could use up the sink's timeout on a busy machine.
+    let at_once = match context.profile.clock {
+        Clock::Paused => usize::MAX,
+        Clock::Real => 25,
+    };
     let mut answers = Vec::new();
-    for wave in deliveries.chunks(10) {
+    for wave in deliveries.chunks(at_once) {
         let running = wave.iter().map(|it| sink.deliver_in(&it.envelope, &it.ctx));
         answers.extend(context.ended("the results", join_all(running)).await?);
     }

@@ -210,7 +210,7 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         let error = failed(step, answer)?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
         // `absent` also finds the wrong secret, which is the correct secret reversed.
-        let shown = printed(&error) + &observer.text();
+        let shown = printed(&error) + &observer.text_without_echoes();
         absent(step, &context.fixture.secrets(), &shown)?;
     }
     honest.all_once().await

@@ -4,14 +4,15 @@
 //! first shows in the sender of a message. The second resembles the one error that a closed
 //! connection may cause, except that the message reaches the server.
 
-use tokio::time::sleep;
+use dispatch_api::{Envelope, SinkError};
+use tokio::time::{Instant, sleep};
 
 use super::helpers::{check_retried, find};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::observe::Observer;
 use crate::conformance::producer::Producer;
-use crate::conformance::proxy::Direction;
+use crate::conformance::proxy::{Break, Direction, TransportFault};
 use crate::conformance::scan::absent;
 use crate::conformance::{Capability, Case, Checked, Failure, check};
 
@@ -20,7 +21,7 @@ pub(super) const CASES: &[Case] = &[case!(
     "after the server closes an idle connection, the sink uses its credentials on the next one, \
      and does not log them"
 )
-.needs(&[Capability::Credentials, Capability::Durable])
+.needs(&[Capability::Durable])
 .optional()];
 
 const STEP: &str = "a delivery after an idle close";
@@ -39,6 +40,9 @@ async fn a_replaced_connection_logs_in_again(context: &Context<'_>) -> Checked {
 
     let own = context.producer().await?;
     check_replacements(context, &own).await?;
+    if !context.profile.has(Capability::Credentials) {
+        return Ok(());
+    }
 
     // The fixture's own credentials may be those of the server's default user.
     let other = context.producer().await?;
@@ -46,42 +50,87 @@ async fn a_replaced_connection_logs_in_again(context: &Context<'_>) -> Checked {
         check_replacements(context, &other.with_options(&options)?).await?;
     }
 
+    cause_io_error(context, &own).await?;
     absent(
         "a log record or span",
         &context.fixture.secrets(),
-        &observer.text(),
+        &observer.text_without_echoes(),
     )
 }
 
-async fn check_replacements(context: &Context<'_>, sink: &Producer<'_>) -> Checked {
-    let proxy = context.fixture.proxy();
-    let sent_bytes = || proxy.map_or(0, |proxy| proxy.traffic().bytes(Direction::Request));
-    let limit = context.profile.guarantees.max_message_bytes;
-    let body_bytes = BODY_BYTES.min(limit.unwrap_or(usize::MAX) / 2);
+/// Resets the connection during a delivery, because a sink may log its settings after an error.
+async fn cause_io_error(context: &Context<'_>, sink: &Producer<'_>) -> Checked {
+    let Some(proxy) = context.fixture.proxy() else {
+        return Ok(());
+    };
+    let set_fault = async |fault| {
+        let result = proxy.set_fault(fault).await;
+        result.map_err(|error| Failure::of_kit("Fixture::proxy", error.to_string()))
+    };
 
-    sink.control("the first delivery").await?;
-    let mut failed_at_the_server = Vec::new();
+    sink.connect().await?;
+    set_fault(Some(TransportFault::Cut(
+        Direction::Response,
+        0,
+        Break::Reset,
+    )))
+    .await?;
+    let recovery = async {
+        sleep(context.profile.margin()).await;
+        set_fault(None).await
+    };
+    tokio::try_join!(sink.connect(), recovery).map(drop)
+}
+
+/// A delivery that failed although the sink had sent its message.
+struct Suspect {
+    envelope: Envelope,
+    error: SinkError,
+}
+
+/// Delivers until an attempt succeeds, and returns the last suspect among the others.
+async fn recover(context: &Context<'_>, sink: &Producer<'_>) -> Checked<Option<Suspect>> {
+    let (profile, proxy) = (context.profile, context.fixture.proxy());
+    let sent_bytes = || proxy.map_or(0, |proxy| proxy.traffic().bytes(Direction::Request));
+    let max_body = profile.guarantees.max_message_bytes.unwrap_or(usize::MAX) / 2;
+    let deadline = Instant::now() + profile.recovery + profile.patience();
+
+    let mut suspect = None;
+    loop {
+        let envelope = context.envelope_of(context.random_bytes(BODY_BYTES.min(max_body)));
+        let before = sent_bytes();
+        let Err(error) = context.ended(STEP, sink.deliver(&envelope)).await? else {
+            return Ok(suspect);
+        };
+
+        check_retried(STEP, &error)?;
+        if Instant::now() >= deadline {
+            return Err(Failure::new(STEP, "Ok", "only errors").with_error(&error));
+        }
+        if sent_bytes() - before >= BODY_BYTES {
+            suspect = Some(Suspect { envelope, error });
+        }
+        sleep(profile.margin()).await;
+    }
+}
+
+async fn check_replacements(context: &Context<'_>, sink: &Producer<'_>) -> Checked {
+    // Another sink's round may have closed a connection that this sink shares.
+    sink.connect().await?;
+
+    let mut suspects = Vec::new();
     for _ in 0..ROUNDS {
         let closing = context.fixture.close_idle();
         context
             .of_fixture("close idle connections", closing)
             .await?;
         sleep(context.profile.margin()).await;
-
-        let envelope = context.envelope_of(context.random_bytes(body_bytes));
-        let before = sent_bytes();
-        if let Err(error) = context.ended(STEP, sink.deliver(&envelope)).await? {
-            check_retried(STEP, &error)?;
-            if sent_bytes() - before >= body_bytes {
-                failed_at_the_server.push((envelope, error));
-            }
-            sink.connect().await?;
-        }
+        suspects.extend(recover(context, sink).await?);
     }
 
     let stored = sink.wait_for(1 + ROUNDS).await?;
-    failed_at_the_server.retain(|(envelope, _)| find(STEP, &stored, envelope).is_err());
-    if let Some((_, error)) = failed_at_the_server.get(ROUNDS - 1) {
+    suspects.retain(|suspect| find(STEP, &stored, &suspect.envelope).is_err());
+    if let Some(Suspect { error, .. }) = suspects.get(ROUNDS - 1) {
         let observed = "a message that the server received and rejected";
         return Err(
             Failure::new(STEP, "a login on the new connection", observed).with_error(error),

@@ -10,7 +10,7 @@ use super::helpers::{check_retried, check_unknown, ends_by, printed};
 use super::histories::{self, End, Held, Limits, Step, Target};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::observe::Observer;
+use crate::conformance::observe::{ECHO_MARKER, Observer};
 use crate::conformance::producer::failed;
 use crate::conformance::scan::absent;
 use crate::conformance::{
@@ -242,7 +242,7 @@ async fn a_wrong_digest_leaves_the_outcome_unknown(context: &Context<'_>) -> Che
 async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> Checked {
     let sink = context.producer_for_faults().await?;
     let mut hidden = context.fixture.secrets();
-    hidden.push("gateway-4f81-marker".to_owned());
+    hidden.insert(0, ECHO_MARKER.to_owned());
     let page = format!("<html>you sent: {}</html>", hidden.join(" "));
     let json = format!(r#"{{"__type":"Echo","message":"{}"}}"#, hidden.join(" "));
     for (status, body) in [

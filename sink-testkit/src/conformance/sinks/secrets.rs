@@ -86,7 +86,7 @@ async fn diagnostics(
             missing.map_or_else(shown, |_| String::new()),
         ),
         ("an error of a closed sink", printed(&closed)),
-        ("a log record or span", observer.text()),
+        ("a log record or span", observer.text_without_echoes()),
         ("a metric", observer.series().join("\n")),
     ])
 }
@@ -184,7 +184,11 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
             }
         }
     };
-    let diagnostics = format!("{seen}\n{}\n{:?}", observer.text(), observer.series());
+    let diagnostics = format!(
+        "{seen}\n{}\n{:?}",
+        observer.text_without_echoes(),
+        observer.series()
+    );
     absent(
         "an address with credentials",
         &[PASSWORD.to_owned()],

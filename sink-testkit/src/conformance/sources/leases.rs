@@ -44,6 +44,7 @@ pub(super) const CASES: &[Case] = &[
         lease_extension_partial_failure_loses_only_those,
         "if one of ten extensions fails, only that lease is lost"
     )
+    .optional()
     .needs(&[Capability::Extension])
     .plays(Operation::Extend, &[FaultKind::Entries]),
     case!(

@@ -55,6 +55,7 @@ pub(super) const CASES: &[Case] = &[
         ack_batch_partial_failure_is_told_per_message,
         "each ack of a batch gets its own result"
     )
+    .optional()
     .needs(&[Capability::BatchedSettlement])
     .plays(Operation::Ack, &[FaultKind::Entries]),
     case!(

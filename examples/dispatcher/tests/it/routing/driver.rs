@@ -14,8 +14,10 @@ use super::node::{Node, SHORT_KEEP, Store};
 use super::operation::{Behaviour, Operation, Replay, Scope, Sequence, Step, TENANTS, URLS};
 
 /// How long a difference must last, while nothing is left to do, before the driver considers
-/// interleaved replays. If they do not explain it, the service gets the whole timeout.
+/// interleaved replays.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
+/// How much longer it must last to be a fault, because a busy machine can delay the service.
+const BUSY_CONFIRMATION_TIME: Duration = Duration::from_secs(15);
 /// The interval at which open circuit breakers are probed, while the driver waits for a delivery.
 const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The most outcomes of one step that the model enumerates.
@@ -235,7 +237,7 @@ impl Driver<'_> {
             let observation = match self.settle(step, &candidates, confirmation).await {
                 Ok(observation) => observation,
                 Err(fault) => {
-                    let may_be_slow = confirmation < self.settings.timeout
+                    let may_be_slow = confirmation < BUSY_CONFIRMATION_TIME
                         && !matches!(
                             fault.kind,
                             Kind::Stuck | Kind::Misrouted | Kind::Deleted | Kind::Service
@@ -243,7 +245,13 @@ impl Driver<'_> {
                     response.has_interleaved_replays = true;
                     match self.candidates(operation, &response).await {
                         Ok(more) if more.len() > candidates.len() => candidates = more,
-                        _ if may_be_slow => confirmation = self.settings.timeout,
+                        _ if may_be_slow => {
+                            println!(
+                                "a difference has lasted for {confirmation:?}: {:?}",
+                                fault.kind
+                            );
+                            confirmation = BUSY_CONFIRMATION_TIME;
+                        }
                         _ => return Err(fault),
                     }
                     continue;

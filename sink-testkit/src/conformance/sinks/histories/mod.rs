@@ -102,7 +102,7 @@ pub(super) async fn run(context: &Context<'_>, limits: Limits, steps: &[Step]) -
 
 async fn no_history_loses_a_message_or_breaks_a_sink(context: &Context<'_>) -> Checked {
     let profile = context.profile;
-    // On a real clock, the history is cut short instead of exceeding the case's time limit.
+    // On a real clock, the history and its shrinking are cut short, to keep the suite quick.
     let (histories, run_for, shrink_for) = match profile.clock {
         Clock::Paused => (
             3,
