@@ -66,7 +66,7 @@ claim_check http jobs model store
 replay model routing store tenant
 health store
 http model tenant
-store activity connector database jobs location model routing search store_error tenant
+store activity connector database jobs location machine model routing search store_error tenant wait
 search activity database model tenant
 jobs activity model
 activity database model

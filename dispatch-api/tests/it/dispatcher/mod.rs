@@ -32,7 +32,7 @@ use crate::test_size::sized;
 async fn a_hanging_sink_holds_at_most_half_of_the_capacity_and_delays_no_other_sink() {
     let dead = Scripted::self_limited(Ordering::None, |_| (NEVER, stored()));
     let healthy = Scripted::new(|_| (Duration::from_millis(20), stored()));
-    let (backlog, tenants) = (sized(2_500, 10_000), sized(1_500, 10_000));
+    let (backlog, tenants) = (sized(2_500, 10_000), sized(2_000, 10_000));
     let outbox = outbox(0..backlog, "acme", "dead");
     for number in backlog..backlog + tenants {
         outbox.push(&hook(number, &format!("tenant-{number}")), ["dead"]);
