@@ -9,6 +9,8 @@
 #[expect(dead_code, reason = "shared with the other tests")]
 #[path = "it/support.rs"]
 mod support;
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 use std::sync::Mutex;
 

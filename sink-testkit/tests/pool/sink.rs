@@ -174,7 +174,7 @@ impl Publish for Pool {
         match self.options.bug.filter(|_| result.is_err()) {
             Some(Bug::Resends) => return self.attempt(&line, deadline).await.or(result),
             Some(Bug::LogsPasswordAfterError) => {
-                tracing::warn!(password = password_of(&self.options.server))
+                tracing::warn!(password = password_of(&self.options.server));
             }
             Some(Bug::ErrorLeaksTask) => leak(()),
             Some(Bug::ErrorStartsBusyLoop) => drop(tokio::spawn(spin())),
