@@ -26,15 +26,13 @@ use crate::support::{
     FailingOutbox, NEVER, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored,
     table,
 };
-use crate::test_size::sized;
 
 #[tokio::test(start_paused = true)]
 async fn a_hanging_sink_holds_at_most_half_of_the_capacity_and_delays_no_other_sink() {
     let dead = Scripted::self_limited(Ordering::None, |_| (NEVER, stored()));
     let healthy = Scripted::new(|_| (Duration::from_millis(20), stored()));
-    let (backlog, tenants) = (sized(2_500, 10_000), sized(2_000, 10_000));
-    let outbox = outbox(0..backlog, "acme", "dead");
-    for number in backlog..backlog + tenants {
+    let outbox = outbox(0..10_000, "acme", "dead");
+    for number in 10_000..20_000 {
         outbox.push(&hook(number, &format!("tenant-{number}")), ["dead"]);
     }
     for number in 0..200 {
@@ -45,7 +43,7 @@ async fn a_hanging_sink_holds_at_most_half_of_the_capacity_and_delays_no_other_s
     sleep(2 * SECOND).await;
     assert_eq!(healthy.calls().len(), 200);
     assert_eq!(dead.calls().len(), 2_048);
-    assert_eq!(running.outbox.len() as u64, backlog + tenants);
+    assert_eq!(running.outbox.len(), 20_000);
 }
 
 #[tokio::test(start_paused = true)]
