@@ -12,6 +12,7 @@ use super::shop::Shop;
 use crate::support::service::{Service, post};
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{self, CANARY, Workplace, has};
+use crate::wait::until;
 
 async fn rejected_hooks_need_action_but_stray_requests_do_not() {
     let shop = Shop::start("").await;
@@ -209,9 +210,14 @@ async fn throttles_blocked_keys_and_quotas_are_reported() {
     );
     api.command("status --tenant acme", 0).await;
 
-    for key in ["1", "2", "3"] {
-        shop.send("acme/shop", "blocked", key).await;
+    // A node can count a new hook twice until its next refresh, and reject the following one early.
+    for key in ["1", "2"] {
+        until("the hook is accepted", async || {
+            shop.send("acme/shop", "blocked", key).await["id"].is_string()
+        })
+        .await;
     }
+    shop.send("acme/shop", "blocked", "3").await;
     let status = api
         .until("/v1/status", "/problems/0/kind", json!("over_quota"))
         .await;
