@@ -34,7 +34,7 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
-sender batch drain encoding envelope error message plugin rate_limited_log retry routes sink
+sender batch departure drain encoding envelope error message plugin rate_limited_log retry routes sink
 routes drain encoding envelope error field filter message plugin rate_limit retry sink value
 plugin claim departure drain encoding envelope error message rate_limited_log retry sink value
 consume error message plugin rate_limit rate_limited_log retry sink stop
@@ -47,7 +47,7 @@ filter field message plugin value
 field envelope message
 adaptive -
 value -
-departure -
+departure error
 retry error
 drain error
 error -

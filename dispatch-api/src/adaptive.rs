@@ -9,13 +9,15 @@
 //! distinguishes the two, so from time to time a *measurement* determines the baseline again at a
 //! third of the limit.
 //!
-//! The limit starts at 8, and doubles up to 1,024 while it is reached and the latency is within 25%
-//! of the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the latency
-//! holds the limit down, a measurement runs every 60 round trips, and at most every 10 seconds.
+//! From its initial value, the limit doubles up to 1,024 while it is reached and the latency is
+//! within 25% of the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the
+//! latency holds the limit down, a measurement runs every 60 round trips, and at most every 10
+//! seconds.
 //!
-//! If more than one request in 20 times out or is throttled, the limit is halved, and stays below
-//! its old value for 10 seconds. Other errors halve it when they exceed one in 10. The limit stays
-//! at 8 or more if those errors also occur without load, or if tenants share the sink.
+//! If requests repeatedly time out or are throttled, and more than one in 20 does, the limit is
+//! halved, and stays below its old value for 10 seconds. Other errors halve it when they exceed
+//! one in 10, because some destinations shed load with them. They leave it at its initial value or
+//! more if they also occur without load, if tenants share the sink, or if the sink batches.
 
 use std::time::Duration;
 
@@ -38,7 +40,9 @@ const PERIOD_TIME: Duration = Duration::from_millis(50);
 const MEASURE_ROUND_TRIPS: u32 = 60;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The limit is halved if more than one request in this many times out or is throttled.
+/// The limit is halved if a period has at least this many timeouts and throttles, and they affect
+/// at least one in `OVERLOAD_ODDS` requests.
+const MIN_OVERLOADS: u32 = 2;
 const OVERLOAD_ODDS: f64 = 20.0;
 /// Errors other than timeouts and throttles may be unrelated to the load. They halve the limit only
 /// if a period has at least this many of them, and at least one in `ERROR_ODDS` requests fails.
@@ -61,6 +65,7 @@ pub(crate) struct Sample {
 #[derive(Clone, Debug)]
 pub(crate) struct AdaptiveLimit {
     limit: f64,
+    initial: f64,
     floor: f64,
     /// The limit in the last period whose latency met the target.
     good_limit: f64,
@@ -127,11 +132,13 @@ impl Period {
 }
 
 impl AdaptiveLimit {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(initial: usize, now: Instant) -> Self {
+        let initial = MAX_LIMIT.min(initial as f64);
         Self {
-            limit: INITIAL_LIMIT as f64,
+            limit: initial,
+            initial,
             floor: 1.0,
-            good_limit: INITIAL_LIMIT as f64,
+            good_limit: initial,
             baseline: None,
             measured_at: now,
             measurement: None,
@@ -192,7 +199,8 @@ impl AdaptiveLimit {
             return;
         }
         self.period.overloads += 1;
-        if f64::from(self.period.overloads) * OVERLOAD_ODDS >= self.requests() {
+        let overloads = self.period.overloads;
+        if overloads >= MIN_OVERLOADS && f64::from(overloads) * OVERLOAD_ODDS >= self.requests() {
             self.halve(sample, floor, false, now);
         }
     }
@@ -213,7 +221,11 @@ impl AdaptiveLimit {
         let is_unrelated = self
             .failed_alone_at
             .is_some_and(|at| now - at < UNRELATED_TIME);
-        let floor = if is_unrelated { INITIAL_LIMIT } else { floor };
+        let floor = if is_unrelated {
+            self.initial as usize
+        } else {
+            floor
+        };
         if is_frequent && sample.in_flight > floor {
             self.halve(sample, floor, true, now);
         }
@@ -257,7 +269,7 @@ impl AdaptiveLimit {
         let is_held = is_congested || (period.was_limit_reached && limit < self.limit * 2.0);
         if is_light {
             // Under light load a measurement would take too long. Keep some room for bursts.
-            limit = limit.max(self.limit.min(INITIAL_LIMIT as f64));
+            limit = limit.max(self.limit.min(self.initial));
         } else if (is_held && now - self.measured_at >= interval) || limit < self.good_limit * 0.45
         {
             let measurement = Measurement {

@@ -115,6 +115,7 @@ struct Inner {
     status: Option<u16>,
     response: Option<Arc<str>>,
     has_grace_period: bool,
+    is_lasting: bool,
     request_id: Option<Box<str>>,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
@@ -168,6 +169,7 @@ impl SinkError {
                 status: None,
                 response: None,
                 has_grace_period: false,
+                is_lasting: false,
                 request_id: None,
                 source: None,
             }),
@@ -219,6 +221,20 @@ impl SinkError {
     #[must_use]
     pub fn has_grace_period(&self) -> bool {
         self.inner.has_grace_period
+    }
+
+    /// Marks a retryable error that waiting will not repair, such as an expired login. A
+    /// [`Sender`](crate::Sender) returns it at once, whereas a dispatcher still retries it.
+    #[must_use]
+    pub fn lasting(mut self) -> Self {
+        self.inner.is_lasting = true;
+        self
+    }
+
+    /// Whether the error is [lasting](Self::lasting).
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        self.inner.is_lasting
     }
 
     /// Changes the class to `RetryAfter` with this delay.

@@ -241,8 +241,15 @@ pub struct Guarantees {
     pub default_concurrency: Option<NonZeroUsize>,
     /// For a sink that limits its own concurrency, the number of concurrent deliveries that it has
     /// room for, whichever tenants they belong to. A [`Sender`](crate::Sender) stays within this
-    /// number.
+    /// number, or keeps each tenant within it if `max_queued_total` is set.
     pub max_queued: Option<NonZeroUsize>,
+    /// For a sink with a [`Batcher`](crate::batch::Batcher), the number of concurrent deliveries of
+    /// all tenants together. Such a sink must give each entry its
+    /// [departure](DeliveryContext::queued), which carries a sender's deadline.
+    pub max_queued_total: Option<NonZeroUsize>,
+    /// The number of concurrent deliveries that keep one ordering key busy: about four batches. If
+    /// `max_queued_total` is also set, a sender keeps a key's order when a request fails.
+    pub max_queued_per_key: Option<NonZeroUsize>,
     /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
     pub supports_attributes: bool,
     /// Whether the sink applies a delivery's [delay](DeliveryContext::delay).
@@ -271,6 +278,8 @@ impl Guarantees {
             adapts_concurrency: false,
             default_concurrency: None,
             max_queued: None,
+            max_queued_total: None,
+            max_queued_per_key: None,
             supports_attributes: false,
             supports_delay: false,
             supports_group: false,

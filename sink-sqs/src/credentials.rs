@@ -12,11 +12,19 @@ use dispatch_api::plugin::Fingerprint;
 pub(crate) struct Credentials {
     keys: aws_credential_types::Credentials,
     role_arn: Option<Arc<str>>,
+    /// The keys are written in the options, the environment or a profile.
+    is_static: bool,
 }
 
 impl From<aws_credential_types::Credentials> for Credentials {
     fn from(keys: aws_credential_types::Credentials) -> Self {
+        use AwsCredentialFeature::{CredentialsEnvVars, CredentialsProfile};
+
+        let sources = keys.get_property::<Vec<AwsCredentialFeature>>();
+        let is_literal = |source: &_| matches!(source, CredentialsEnvVars | CredentialsProfile);
         Self {
+            is_static: keys.expiry().is_none()
+                && sources.is_some_and(|it| it.iter().all(is_literal)),
             keys,
             role_arn: None,
         }
@@ -30,13 +38,22 @@ impl Credentials {
         session_token: Option<&str>,
         provider: &'static str,
     ) -> Self {
-        Self::from(aws_credential_types::Credentials::new(
+        let keys = aws_credential_types::Credentials::new(
             access_key_id,
             secret_access_key,
             session_token.map(ToOwned::to_owned),
             None,
             provider,
-        ))
+        );
+        Self {
+            is_static: true,
+            ..keys.into()
+        }
+    }
+
+    /// Whether this error code of AWS says that keys have expired which nothing will refresh.
+    pub(crate) fn have_expired_for_good(&self, code: &str) -> bool {
+        self.is_static && code == "ExpiredToken"
     }
 
     pub(crate) fn is_valid(&self, at: SystemTime) -> bool {

@@ -41,8 +41,8 @@ pub(crate) struct ReplyContext<'a> {
 /// The details of a sent message that affect its error.
 #[derive(Clone, Copy)]
 pub(crate) struct SentMessage<'a> {
-    /// The attempt number, which determines the backoff.
-    pub(crate) attempt: NonZeroU32,
+    /// The delay if the message is throttled without a `Retry-After`.
+    pub(crate) backoff: Duration,
     /// The message as encoded in the request. No error may quote it.
     pub(crate) json: &'a str,
 }
@@ -131,6 +131,9 @@ impl ReplyContext<'_> {
             CodeClass::Permanent => SinkError::permanent(code, text),
             CodeClass::Config => SinkError::config(code, text),
             CodeClass::Throttled => SinkError::retry_after(self.pause(), outcome, code, text),
+            CodeClass::Transient if self.exchange.credentials.have_expired_for_good(code) => {
+                SinkError::transient(outcome, code, text).lasting()
+            }
             CodeClass::Transient => SinkError::transient(outcome, code, text),
         })
     }
@@ -138,10 +141,10 @@ impl ReplyContext<'_> {
     /// The server's `Retry-After`, or else an exponential backoff.
     fn pause(&self) -> Duration {
         let value = self.exchange.reply.headers.get(header::RETRY_AFTER);
-        let attempt = self.message.map_or(NonZeroU32::MIN, |sent| sent.attempt);
         value
             .and_then(|value| retry_after(value.to_str().ok()?, self.services.now()))
-            .unwrap_or_else(|| throttle_after(attempt, self.services.draw()))
+            .or(self.message.map(|sent| sent.backoff))
+            .unwrap_or_else(|| throttle_after(NonZeroU32::MIN, self.services.draw()))
     }
 
     /// The hint for the operator, followed by the message from SQS.

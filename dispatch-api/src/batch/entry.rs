@@ -118,6 +118,7 @@ impl<E> BatchEntry<E> {
     /// can recall the entry. Such an entry needs no deadline.
     #[must_use]
     pub fn with_departure(mut self, departure: Departure) -> Self {
+        self.deadline = self.deadline.or(departure.deadline);
         self.departure = Some(departure);
         self
     }

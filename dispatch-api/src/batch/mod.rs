@@ -18,7 +18,7 @@ pub use self::entry::{BatchEntry, BatchSender, Flush};
 use self::queue::{Arrival, Ticket};
 pub use self::reply::{Answer, BatchReply};
 pub use self::settings::{BatchSettings, FlushReason, QueueFull};
-use self::state::{Caller, Shared, Slot, Worker};
+use self::state::{Caller, Shared, Slot, Worker, stopped};
 use crate::drain::DrainReport;
 use crate::error::{Outcome, SinkError};
 use crate::runtime::{current_runtime, now, timeout_at};
@@ -244,12 +244,11 @@ impl<S: BatchSender> Batcher<S> {
 
     /// Fails the queued entries that `is_selected` matches with `SinkClosed`.
     fn reject_queued(&self, is_selected: impl Fn(&S::Entry) -> bool) {
-        let rejected = self
-            .shared
-            .update(|state| state.queue.take_waiting(|slot| is_selected(&slot.entry)));
-        for slot in rejected {
-            slot.caller.answer(Err(closed()));
-        }
+        self.shared.update(|state| {
+            for slot in state.queue.take_waiting(|slot| is_selected(&slot.entry)) {
+                slot.caller.answer(Err(closed()));
+            }
+        });
     }
 
     /// Returns the number of admitted entries without a result, and the number of requests in
@@ -317,13 +316,5 @@ fn closed() -> SinkError {
         Outcome::NotStored,
         "SinkClosed",
         "the sink is drained and accepts no more deliveries",
-    )
-}
-
-fn stopped() -> SinkError {
-    SinkError::transient(
-        Outcome::Unknown,
-        "BatcherStopped",
-        "the request's runtime shut down or stopped running before the response arrived",
     )
 }

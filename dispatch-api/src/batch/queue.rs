@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use tokio::time::Instant;
 
 use super::settings::{BatchSettings, FlushReason, QueueFull};
-use crate::adaptive::{AdaptiveLimit, Sample};
+use crate::adaptive::{AdaptiveLimit, INITIAL_LIMIT, Sample};
 use crate::departure::BatchLimit;
 
 /// A map with a fast hasher, because each entry is looked up about a dozen times. The seed is
@@ -269,6 +269,10 @@ impl<T> Queue<T> {
         self.requests < self.limit() && (self.ready.entries == 1 || self.is_full())
     }
 
+    fn initial_limit(&self) -> usize {
+        self.settings.max_inflight.get().max(INITIAL_LIMIT)
+    }
+
     fn limit(&self) -> usize {
         match &self.adaptive {
             Some(adaptive) => adaptive.limit(),
@@ -326,10 +330,13 @@ impl<T> Queue<T> {
     }
 
     /// Returns a batch if one is due and may be sent, and otherwise how long to wait.
-    pub(super) fn next(&mut self, now: Instant) -> Next<T> {
+    ///
+    /// Each entry passes `screen` on its way into a batch. If `screen` keeps the entry, it must
+    /// give the entry its result, and the batch takes another one. A batch can thus be empty.
+    pub(super) fn next(&mut self, now: Instant, screen: impl Fn(T) -> Option<T>) -> Next<T> {
         if self.settings.adaptive_inflight != self.adaptive.is_some() {
             let is_adaptive = self.settings.adaptive_inflight;
-            self.adaptive = is_adaptive.then(|| AdaptiveLimit::new(now));
+            self.adaptive = is_adaptive.then(|| AdaptiveLimit::new(self.initial_limit(), now));
         }
         if let Some((_, key)) = self.direct_heads.pop_first() {
             return Next::Send(self.form_direct(key, now));
@@ -356,7 +363,7 @@ impl<T> Queue<T> {
         } else {
             return Next::Wait(Some(due));
         };
-        Next::Send(self.form_batch(reason, now))
+        Next::Send(self.form_batch(reason, now, screen))
     }
 
     /// Releases the reservation of a finished request.
@@ -387,6 +394,8 @@ impl<T> Queue<T> {
         if is_limit_reached {
             self.limit_reached_at = Some(now);
         }
+
+        let initial = self.initial_limit();
         if let Some(adaptive) = &mut self.adaptive {
             if is_limit_reached {
                 adaptive.reached();
@@ -397,8 +406,12 @@ impl<T> Queue<T> {
             };
             match feedback {
                 Feedback::Succeeded { departed } => adaptive.succeeded(sample(departed), now),
-                Feedback::Overloaded { departed } => adaptive.overloaded(sample(departed), 1, now),
-                Feedback::Failed { departed } => adaptive.failed(sample(departed), 1, now),
+                // Light traffic never raises the limit, so it must not fall to where one slow
+                // request blocks the rest.
+                Feedback::Overloaded { departed } => {
+                    adaptive.overloaded(sample(departed), INITIAL_LIMIT, now)
+                }
+                Feedback::Failed { departed } => adaptive.failed(sample(departed), initial, now),
                 Feedback::Nothing => {}
             }
         }
@@ -464,7 +477,12 @@ impl<T> Queue<T> {
     ///
     /// A tenant's turn takes as many entries of one ordering key as fit. A request locks every key
     /// in it, so taking one entry from each key would leave nothing for the other request slots.
-    fn form_batch(&mut self, reason: FlushReason, now: Instant) -> Batch<T> {
+    fn form_batch(
+        &mut self,
+        reason: FlushReason,
+        now: Instant,
+        screen: impl Fn(T) -> Option<T>,
+    ) -> Batch<T> {
         let mut entries = Vec::with_capacity(self.settings.max_entries.get());
         let (mut bytes, mut oldest) = (0, None::<Instant>);
         let mut reserved = Reserved::default();
@@ -481,10 +499,20 @@ impl<T> Queue<T> {
                 }
                 break;
             }
+
             let waiting = self.take_head(&key);
+            let Some(entry) = screen(waiting.entry) else {
+                self.settle(&tenant, size);
+                if !reserved.lanes.contains(&key) {
+                    self.forget_if_empty(&key);
+                }
+                self.enqueue_turn(tenant);
+                continue;
+            };
+
             bytes += size;
             oldest = Some(oldest.map_or(waiting.admitted_at, |at| at.min(waiting.admitted_at)));
-            entries.push(waiting.entry);
+            entries.push(entry);
             reserved.tenants.push(waiting.tenant);
             if matches!(key, LaneKey::Ordered(_)) && self.has_head_of(&key, &tenant) {
                 unfinished = Some((Arc::clone(&tenant), key.clone()));
@@ -508,7 +536,7 @@ impl<T> Queue<T> {
             entries,
             bytes,
             reason,
-            oldest: oldest.expect("a batch is formed when a lane is listed"),
+            oldest: oldest.unwrap_or(now),
             reserved,
         }
     }

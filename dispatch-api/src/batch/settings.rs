@@ -28,7 +28,7 @@ pub struct BatchSettings {
     pub max_inflight: NonZeroUsize,
     /// Whether the number of requests in flight follows the destination's latency instead, as
     /// [`adaptive_concurrency`](crate::routes::DeliveryOptions::adaptive_concurrency) describes.
-    /// Default `false`.
+    /// The limit then starts at `max_inflight`, or at 8 if that is more. Default `false`.
     pub adaptive_inflight: bool,
     /// A batch that is not full is sent only while fewer requests than this are in flight. Until
     /// then it keeps filling. Default: no limit other than the one for all requests.

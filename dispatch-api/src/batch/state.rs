@@ -13,8 +13,8 @@ use super::entry::BatchSender;
 use super::queue::{Batch, Feedback, Next, Queue, Reserved};
 use super::reply::Answer;
 use super::settings::BatchSettings;
-use crate::departure::Departure;
-use crate::error::ErrorClass;
+use crate::departure::{Departure, RoundTrip};
+use crate::error::{Outcome, SinkError};
 use crate::runtime::{Mutex, MutexGuard, RuntimeId};
 
 pub(super) struct Shared<S: BatchSender> {
@@ -31,6 +31,7 @@ pub(super) struct State<E> {
     pub(super) requests: Vec<Request>,
     /// One worker for each runtime that has submitted an entry and has not shut down.
     pub(super) workers: Vec<Arc<Worker>>,
+    pub(super) round_trip: RoundTrip,
     pub(super) is_closed: bool,
 }
 
@@ -69,12 +70,10 @@ pub(super) struct Worker {
 
 impl Caller {
     pub(super) fn answer(self, answer: Answer) {
-        if let (Some(departure), Err(error)) = (&self.departure, &answer)
-            && matches!(error.class(), ErrorClass::RetryAfter(_))
-        {
-            // Recall the queued deliveries here, because the next batch is formed before the
-            // dispatcher learns of the throttle.
-            departure.recall_queued();
+        if let (Some(departure), Err(error)) = (&self.departure, &answer) {
+            // Recall the queued deliveries here, because the next batch is formed before the caller
+            // learns of the error.
+            departure.failed(error);
         }
         // The caller may have dropped its future.
         let _ = self.reply.send(answer);
@@ -94,6 +93,7 @@ impl<S: BatchSender> Shared<S> {
                 formed: Vec::new(),
                 requests: Vec::new(),
                 workers: Vec::new(),
+                round_trip: RoundTrip::default(),
                 is_closed: false,
             }),
             finished: Notify::new(),
@@ -139,8 +139,18 @@ impl<E> State<E> {
         if let Some(index) = self.formed.iter().position(is_own) {
             return Next::Send(self.formed.remove(index));
         }
+
+        let round_trip = self.round_trip;
+        let screen = |slot: Slot<E>| {
+            let departure = slot.caller.departure.as_ref();
+            let Some(error) = departure.and_then(|it| it.rejection(round_trip, now)) else {
+                return Some(slot);
+            };
+            slot.caller.answer(Err(error));
+            None
+        };
         loop {
-            let batch = match self.queue.next(now) {
+            let batch = match self.queue.next(now, screen) {
                 Next::Send(batch) => batch,
                 wait @ Next::Wait(_) => return wait,
             };
@@ -176,11 +186,22 @@ impl<E> State<E> {
         sent.chain(unsent).any(|caller| caller.waits_on(runtime))
     }
 
-    /// Ends the requests of a runtime. Dropping their callers fails them with `BatcherStopped`.
+    /// Fails the requests of a runtime with `BatcherStopped`.
     pub(super) fn abandon_requests(&mut self, runtime: RuntimeId, now: Instant) {
         for request in self.requests.extract_if(.., |it| it.runtime == runtime) {
+            for caller in request.callers {
+                caller.answer(Err(stopped()));
+            }
             self.queue
                 .answered(request.reserved, Feedback::Nothing, now);
         }
     }
+}
+
+pub(super) fn stopped() -> SinkError {
+    SinkError::transient(
+        Outcome::Unknown,
+        "BatcherStopped",
+        "the request's runtime shut down or stopped running before the response arrived",
+    )
 }

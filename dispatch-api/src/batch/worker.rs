@@ -19,6 +19,7 @@ use super::entry::{BatchSender, Flush};
 use super::queue::{Batch, Feedback, Next};
 use super::reply::Answer;
 use super::state::{Request, Shared, Slot, State, Worker};
+use crate::departure::recalled;
 use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
 use crate::runtime::{now, sleep_until, spawn};
 use crate::sink::catch_recorder_panic;
@@ -175,10 +176,15 @@ impl<S: BatchSender> Task<S> {
         };
         let feedback = feedback(&answers, response.departed);
         let mut answers = answers.into_iter();
+
+        // Answer under the lock, so that a caller's next entry finds the room of its last one free.
+        let mut state = self.shared.state();
         for caller in request.callers {
             caller.answer(answers.next().unwrap_or_else(|| Err(otherwise())));
         }
-        let mut state = self.shared.state();
+        if let Feedback::Succeeded { departed } = feedback {
+            state.round_trip.record(departed, now());
+        }
         state.queue.answered(request.reserved, feedback, now());
         // This runtime may stop now that its callers have their results. Wake the other workers, so
         // that they set their own timers for the remaining entries.
@@ -260,10 +266,9 @@ impl<S: BatchSender> Drop for Task<S> {
 }
 
 fn feedback(answers: &[Answer], departed: Instant) -> Feedback {
-    // A request without a response has an unknown outcome.
     let is_overload = |error: &SinkError| match error.class() {
         ErrorClass::RetryAfter(_) => !is_deferral(error.code()),
-        ErrorClass::Transient => error.outcome() == Outcome::Unknown,
+        ErrorClass::Transient => error.code() == "Timeout",
         _ => false,
     };
     let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
@@ -291,13 +296,5 @@ fn panicked() -> SinkError {
         Outcome::Unknown,
         "SinkPanicked",
         "the sink panicked while it sent this batch",
-    )
-}
-
-fn recalled() -> SinkError {
-    SinkError::transient(
-        Outcome::NotStored,
-        "Recalled",
-        "the delivery was recalled before its batch was sent",
     )
 }

@@ -64,7 +64,7 @@ pub struct DeliveryContext {
     ordering_key: Option<Arc<str>>,
     /// The message has no event type, ordering key or trace attributes.
     pub(super) omits_labels: bool,
-    departure: Option<Departure>,
+    pub(crate) departure: Option<Departure>,
     format: Format,
     /// `None` if the caller has added nothing.
     pub(crate) additions: Option<Arc<Additions>>,
@@ -312,10 +312,12 @@ impl DeliveryContext {
     /// Reports that the delivery waits in the sink's own queue. The attempt's timeout starts
     /// only at [`Departure::depart`], and [`DeliveryContext::deadline`] no longer applies.
     ///
-    /// Returns `None` if the caller is not a dispatcher; the deadline then still applies.
+    /// Returns `None` unless the caller is a dispatcher, or a [`Sender`](crate::Sender) whose sink
+    /// declares [`max_queued_total`](crate::Guarantees::max_queued_total). The deadline then still
+    /// applies.
     #[must_use]
     pub fn queued(&self) -> Option<Departure> {
-        self.departure.clone().inspect(Departure::mark_queued)
+        Some(self.departure.as_ref()?.queued(self.deadline))
     }
 
     /// Returns the attempt number, counted from 1.

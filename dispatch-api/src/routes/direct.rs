@@ -182,6 +182,14 @@ impl Attempt {
         remaining.map(with_context).collect()
     }
 
+    /// Returns the value from which a later attempt continues if this one is not made.
+    pub(crate) fn earlier_results(&self) -> DeliverError {
+        DeliverError::Failed {
+            receipts: self.receipts.clone(),
+            errors: self.errors.clone(),
+        }
+    }
+
     /// Combines the results of the remaining sinks, by name, with the earlier ones.
     pub(crate) fn finish(
         &self,

@@ -33,6 +33,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::direct::Attempt;
 pub use self::direct::DeliverError;
 pub use self::history::{RouteHistory, RouteId};
 pub use self::options::{DeliveryOptions, OrderingKey};

@@ -206,7 +206,7 @@ pub struct SinkGuard {
     /// Counts the delivery as in flight. This is `None` if the sink is already drained.
     pub(super) guard: Option<InFlightGuard>,
     /// The serial number of the route snapshot that selected the sink.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
 }
 
 impl SinkGuard {

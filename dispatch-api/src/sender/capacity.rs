@@ -1,18 +1,24 @@
-//! Limits the sends in progress, for each tenant and for each sink.
+//! Keeps the sends of all tenants within the limits of one sink.
 
 use std::num::NonZeroUsize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use crate::batch::BatchSettings;
+use super::lock;
+use crate::batch::{Answer, BatchSettings};
+use crate::departure::{Departure, Gate, RoundTrip, TimeLimit, timed_out};
+use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::message::context::DeliveryContext;
 use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
-use crate::sink::{ConcurrencyLimit, Receipt, Sink};
+use crate::sink::{ConcurrencyLimit, Ordering, Sink};
 
 /// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
 /// may request a delay of zero.
@@ -23,54 +29,29 @@ const MIN_DEFERRAL: Duration = Duration::from_millis(10);
 /// deliveries whose sink misses the deadline, or that still wait for a replaced sink.
 const MAX_OVERRUN: Duration = Duration::from_millis(100);
 
-/// Limits the number of one tenant's sends in progress, and admits the sends in the order in which
-/// their futures were first polled.
-pub(super) struct TenantCapacity {
-    /// Keeps the tenant's sends in order. A semaphore alone would grant its permits in order, but
-    /// the tasks that receive the permits could then run in any order.
-    turn: Mutex<()>,
-    sends: Semaphore,
-}
+/// A message's ordering key at a sink. It is `None` if the sink keeps no order, or has only one.
+pub(super) type Group = Option<Arc<str>>;
 
-pub(super) struct Admission<'a> {
-    /// Holds back the tenant's later sends until the position of this send is fixed at each of its
-    /// sinks.
-    pub(super) turn: MutexGuard<'a, ()>,
-    /// The send holds this permit during its backoffs too, so that an outage does not multiply the
-    /// number of requests.
-    pub(super) permit: SemaphorePermit<'a>,
-}
-
-impl TenantCapacity {
-    pub(super) fn new() -> Self {
-        Self {
-            turn: Mutex::new(()),
-            sends: Semaphore::new(BatchSettings::default().queue_max_tenant_entries),
-        }
-    }
-
-    pub(super) async fn admit(&self, deadline: Instant) -> Result<Admission<'_>, SinkError> {
-        // Without `unconstrained`, a task that has used up its Tokio budget would yield before it
-        // joins the lock's queue, and a later send could overtake it.
-        let turn = timeout_at(deadline, unconstrained(self.turn.lock())).await;
-        Ok(Admission {
-            turn: turn.map_err(|_| timed_out())?,
-            permit: acquire(&self.sends, deadline).await?,
-        })
-    }
-}
-
-/// Keeps all tenants within the limits of one sink.
 pub(super) struct SinkCapacity {
+    pub(super) sink: Arc<dyn Sink>,
+    pub(super) keeps_order: bool,
+    /// The maximum number of one tenant's sends in progress.
+    pub(super) per_tenant: usize,
+    /// The maximum number of one group's deliveries at the sink.
+    pub(super) window: Option<usize>,
     deliveries: Semaphore,
+    /// `None` if the sink has a queue, which rejects late deliveries itself.
+    round_trip: Option<Mutex<RoundTrip>>,
+    /// Lets one deferred delivery at a time try again, because each try encodes its message.
+    deferred: Semaphore,
     finished: Notify,
 }
 
 impl SinkCapacity {
-    /// Creates the limit for `sink`. The argument `concurrency` is the value of the sink's
+    /// Reads the limits of `sink`. The argument `concurrency` is the value of the sink's
     /// `concurrency` option.
-    pub(super) fn new(sink: &dyn Sink, concurrency: Option<NonZeroUsize>) -> Self {
-        let guarantees = sink.guarantees();
+    pub(super) fn new(sink: Arc<dyn Sink>, concurrency: Option<NonZeroUsize>) -> Self {
+        let (guarantees, defaults) = (sink.guarantees(), BatchSettings::default());
         let concurrency = concurrency.filter(|_| !guarantees.batches);
         let limit = match (
             concurrency.or(guarantees.default_concurrency),
@@ -78,49 +59,112 @@ impl SinkCapacity {
         ) {
             (Some(limit), _) => limit.get(),
             (None, ConcurrencyLimit::HostLimited) => DEFAULT_SINK_CONCURRENCY.get(),
-            (None, ConcurrencyLimit::SelfLimited) => guarantees.max_queued.map_or(
-                BatchSettings::default().queue_max_entries,
-                NonZeroUsize::get,
-            ),
+            (None, ConcurrencyLimit::SelfLimited) => (guarantees.max_queued_total)
+                .or(guarantees.max_queued)
+                .map_or(defaults.queue_max_entries, NonZeroUsize::get),
         };
+
+        let has_queue = guarantees.max_queued_total.is_some();
+        let keeps_order = guarantees.ordering == Ordering::PerKey;
+        let per_tenant = guarantees.max_queued.filter(|_| has_queue);
+        let window = guarantees.max_queued_per_key.filter(|_| keeps_order);
         Self {
+            sink,
+            keeps_order,
+            per_tenant: per_tenant.map_or(defaults.queue_max_tenant_entries, NonZeroUsize::get),
+            window: window.map(NonZeroUsize::get),
             deliveries: Semaphore::new(limit.min(Semaphore::MAX_PERMITS)),
+            round_trip: (!has_queue).then(Mutex::default),
+            deferred: Semaphore::new(1),
             finished: Notify::new(),
         }
     }
 
-    /// Makes one attempt, and drops `turn` once the sink has accepted the delivery.
+    pub(super) fn group_of(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Group {
+        if !self.keeps_order {
+            return None;
+        }
+        // If the sink panics here, it will panic again during the delivery, which reports it.
+        let key = catch_unwind(AssertUnwindSafe(|| self.sink.ordering_key(envelope, ctx)));
+        key.ok()?.map(Arc::from)
+    }
+
+    /// Returns the means to follow a delivery through the sink's queue, if it has one.
+    pub(super) fn departure(
+        &self,
+        number: u64,
+        gates: &[Gate],
+        time: TimeLimit,
+    ) -> Option<Departure> {
+        let gates = if self.window.is_some() { gates } else { &[] };
+        let has_queue = self.round_trip.is_none();
+        has_queue.then(|| Departure::of_send(number, gates.to_vec(), time))
+    }
+
+    /// Makes one delivery. `hold_turn` is called before any wait for the sink, and is dropped once
+    /// the sink has accepted the delivery.
     ///
     /// Large messages or other callers can still fill the sink's own queue. The sink then rejects
     /// the delivery when the delivery is first polled. The delivery keeps its turn, and starts
     /// again when another delivery has finished or the delay that the sink requested has passed.
-    pub(super) async fn attempt<F: Future<Output = Result<Receipt, SinkError>>>(
+    pub(super) async fn attempt<F: Future<Output = Answer>>(
         &self,
-        turn: impl Sized,
-        deadline: Instant,
+        hold_turn: impl Fn(),
+        time: TimeLimit,
+        departure: Option<&Departure>,
         deliver: impl Fn() -> F,
-    ) -> Result<Receipt, SinkError> {
-        let _permit = acquire(&self.deliveries, deadline).await?;
+    ) -> Answer {
+        let _permit = match self.deliveries.try_acquire() {
+            Ok(permit) => permit,
+            Err(_) => {
+                hold_turn();
+                acquire(&self.deliveries, time.deadline).await?
+            }
+        };
+
+        let mut deferred = None;
         loop {
+            let started = Instant::now();
+            let is_late = |it: &Mutex<RoundTrip>| lock(it).is_too_late(time, started);
+            if started >= time.deadline || self.round_trip.as_ref().is_some_and(is_late) {
+                return Err(timed_out());
+            }
+
             let mut delivery = pin!(deliver());
             let Some(result) = poll_immediate(delivery.as_mut()).await else {
-                drop(turn);
-                let result = timeout_at(deadline + MAX_OVERRUN, delivery).await;
-                let result = result.unwrap_or_else(|_| Err(overran()));
+                drop((hold_turn, deferred));
+                let result = timeout_at(time.deadline + MAX_OVERRUN, delivery).await;
+                if let (Some(round_trip), Ok(Ok(_))) = (&self.round_trip, &result) {
+                    lock(round_trip).record(started, Instant::now());
+                }
                 self.finished.notify_one();
-                return result;
+                return concluded(result.unwrap_or_else(|_| Err(overran())), departure);
             };
             let Some(delay) = result.as_ref().err().and_then(deferral) else {
-                return result;
+                return concluded(result, departure);
             };
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let until = Instant::now() + delay.min(remaining);
-            let _ = timeout_at(until, self.finished.notified()).await;
-            if Instant::now() >= deadline {
+
+            hold_turn();
+            deferred = deferred.or_else(|| self.deferred.try_acquire().ok());
+            if deferred.is_some() {
+                let until = started + delay.min(time.deadline - started);
+                let _ = timeout_at(until, self.finished.notified()).await;
+            } else {
+                deferred = acquire(&self.deferred, time.deadline).await.ok();
+            }
+            if Instant::now() >= time.deadline {
                 return result;
             }
         }
     }
+}
+
+/// Recalls the successors of a delivery that has failed before it reached the sink's queue, too.
+fn concluded(result: Answer, departure: Option<&Departure>) -> Answer {
+    if let (Err(error), Some(departure)) = (&result, departure) {
+        departure.failed(error);
+    }
+    result
 }
 
 fn deferral(error: &SinkError) -> Option<Duration> {
@@ -138,11 +182,6 @@ async fn acquire(
         Ok(Ok(permit)) if Instant::now() < deadline => Ok(permit),
         _ => Err(timed_out()),
     }
-}
-
-fn timed_out() -> SinkError {
-    let text = "the sender's timeout elapsed before an attempt could start";
-    SinkError::transient(Outcome::NotStored, "Timeout", text)
 }
 
 fn overran() -> SinkError {

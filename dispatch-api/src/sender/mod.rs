@@ -1,24 +1,32 @@
 //! `Sender`: sends an application's messages, with backpressure and retries.
+//!
+//! A send waits for its turn among its tenant's sends (`tenant`), selects its sinks (`target`), and
+//! delivers within their limits (`capacity`). The `watchdog` keeps it moving if its caller does not.
 
 mod capacity;
 mod outgoing;
 mod target;
+mod tenant;
+mod watchdog;
 
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::capacity::{Admission, SinkCapacity, TenantCapacity};
+use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
-use self::target::{Sending, Target};
+use self::target::{Attempted, Sending, Target};
+use self::tenant::Tenant;
+use self::watchdog::Watchdog;
+use crate::departure::{TimeLimit, timed_out};
 use crate::drain::{DrainReport, InFlight};
 use crate::error::{ErrorChain, Outcome, SinkError};
 use crate::plugin::{HostServices, Pool};
 use crate::rate_limited_log::RateLimitedLog;
-use crate::retry::RetryPolicy;
+use crate::retry::{Draw, RetryPolicy};
 use crate::routes::TenantRoutes;
 use crate::sink::{Receipt, Sink};
 
@@ -29,6 +37,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(240);
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The maximum backoff between attempts, so that a send resumes within this time after an outage.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// Sends that fail within this time share their jitter, so that their retries share requests.
+const JITTER_INTERVAL: Duration = Duration::from_millis(2);
 /// The source id of the messages of a sender without routes.
 const DEFAULT_SOURCE: &str = "default";
 
@@ -42,22 +52,26 @@ const DEFAULT_SOURCE: &str = "default";
 /// let sender = Sender::new(SqsSink::for_queue(url)?);
 /// sender.send(Outgoing::json(&order)?.attribute("kind", "order")).await?;
 ///
-/// // Concurrent sends share requests. Start as many as you have.
+/// // Concurrent sends share requests.
 /// let sends = orders.iter().map(|order| async { sender.send(Outgoing::json(order)?).await });
 /// futures_util::future::try_join_all(sends).await?;
 /// # Ok(()) }
 /// ```
 ///
 /// - **Batching.** Concurrent sends share requests if the sink batches, as the SQS sink does.
-/// - **Backpressure.** Each tenant has up to 1,024 sends in progress, within the sink's own limits.
-///   Further sends wait, and other tenants do not wait for them.
-/// - **Retries.** Transient and throttled errors are retried, with a backoff that doubles from
-///   100 ms to 5 s, and a warning at most once a minute. Missing credentials are not retried. A
-///   retry keeps the message's id, so a FIFO queue stores the message once.
+/// - **Backpressure.** Each tenant has up to 1,024 sends in progress, or `batch_queue_tenant_max`
+///   at an SQS sink. Further sends wait. Tenants and FIFO groups take turns, so a backlog in one
+///   does not hold up the others.
+/// - **Retries.** Transient errors are retried, with a backoff that doubles from 100 ms to 5 s, and
+///   a warning at most once a minute. Throttling can lengthen the backoff. Missing credentials,
+///   panics and [lasting](SinkError::lasting) errors are not retried. A retry keeps the message's
+///   id, so a FIFO queue stores the message once.
 /// - **Timeout.** Waiting and retrying share one [timeout](Self::timeout), four minutes by default.
-/// - **Order.** A tenant's sends reach the sink in the order in which they were first polled. A
-///   retry counts as a later send. If order must also hold after an error, await each send of a
-///   group before you start the next.
+///   Under overload, a send that has too little time left for a round trip fails unsent.
+/// - **Order.** A tenant's sends of one group reach the sink in the order in which they were first
+///   polled. At an SQS FIFO sink that batches, this also holds through a swap and through failed
+///   requests, unless SQS stores only a part of a batch. A send that fails for good does not stop
+///   its successors. At other sinks, a retry counts as a later send.
 ///
 /// The sender stores nothing: a message is safe only once its send has returned `Ok`.
 #[derive(Clone)]
@@ -70,10 +84,18 @@ struct Shared {
     target: Target,
     source: String,
     services: HostServices,
-    /// The capacity of each tenant that has a send in progress.
+    /// Each tenant that has a send in progress.
     tenants: Pool,
+    watchdog: Arc<Watchdog>,
+    jitter: Mutex<Option<Jitter>>,
     in_flight: InFlight,
     retried: RateLimitedLog,
+}
+
+#[derive(Clone, Copy)]
+struct Jitter {
+    draw: Draw,
+    drawn_at: Instant,
 }
 
 impl Sender {
@@ -108,6 +130,8 @@ impl Sender {
             source,
             services: HostServices::new(),
             tenants: Pool::default(),
+            watchdog: Arc::default(),
+            jitter: Mutex::default(),
             in_flight: InFlight::new(),
             retried: RateLimitedLog::new(),
         };
@@ -141,8 +165,12 @@ impl Sender {
     /// # Cancel safety
     ///
     /// If the future is dropped after its first poll, the message may or may not be stored. Other
-    /// sends are not affected. A future that is neither polled nor dropped keeps its place, and can
-    /// delay the later sends of its tenant.
+    /// sends are not affected.
+    ///
+    /// A future that is neither polled nor dropped, as in a `buffered` stream, keeps its place. If
+    /// other sends are waiting, it continues on a background task after about 200 ms. There the
+    /// sink sees the caller's span, but not its task-locals. If the future's runtime has been idle
+    /// for two seconds, the send loses its place instead, and is retried when it is polled again.
     pub fn send<M: Into<Outgoing>>(
         &self,
         message: M,
@@ -168,60 +196,111 @@ impl Sender {
 }
 
 impl Shared {
-    async fn send(&self, message: Outgoing, timeout: Duration) -> Result<Receipt, SinkError> {
-        let deadline = Instant::now() + timeout;
+    async fn send(
+        self: Arc<Self>,
+        message: Outgoing,
+        timeout: Duration,
+    ) -> Result<Receipt, SinkError> {
+        let began = Instant::now();
+        let deadline = began + timeout;
         let (envelope, ctx) = message.into_delivery(&self.source, &self.services);
-        let tenant = envelope.tenant_id().unwrap_or_default();
-        let create = || Ok::<_, Infallible>(TenantCapacity::new());
-        let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
-        let Admission {
-            turn,
-            permit: _permit,
-        } = tenant.admit(deadline).await?;
-
         let mut sending = Sending {
             envelope,
             ctx: ctx.with_deadline(deadline),
-            deadline,
-            failed: None,
+            time: TimeLimit { began, deadline },
+            results: None,
+            may_be_stored: false,
         };
-        let (mut turn, mut may_be_stored) = (Some(turn), false);
+
         loop {
-            let error = match self.target.attempt(turn.take(), &mut sending).await {
-                Ok(receipt) => return Ok(receipt),
-                Err(error) if may_be_stored => error.with_unknown_outcome(),
-                Err(error) => error,
+            let (shared, mut own) = (Arc::clone(&self), sending.clone());
+            let send = Box::pin(async move {
+                match shared.make_attempts(&mut own).await {
+                    Err(error) if own.may_be_stored => Err(error.with_unknown_outcome()),
+                    result => result,
+                }
+            });
+            match self.watchdog.run(began, send).await {
+                Some(result) => return result,
+                None => sending.may_be_stored = true,
+            }
+        }
+    }
+
+    async fn make_attempts(&self, sending: &mut Sending) -> Result<Receipt, SinkError> {
+        let selected = self.target.select(sending)?;
+        let tenant = sending.envelope.tenant_id().unwrap_or_default();
+        let create = || Ok::<_, Infallible>(Tenant::default());
+        let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
+        let group_at = |sink: &SinkCapacity| sink.group_of(&sending.envelope, &sending.ctx);
+        let (place, turn) = tenant.join(&selected.destinations, group_at);
+
+        // A send that waits holds no sink, so that a swap does not wait for it.
+        let mut ready = turn.map(|turn| (turn, selected));
+        let mut last_error = None;
+        loop {
+            let (turn, selected) = match ready.take() {
+                Some(ready) => ready,
+                None => match timeout_at(sending.time.deadline, place.turn()).await {
+                    Ok(turn) => (turn, self.target.select(sending)?),
+                    Err(_) => return Err(last_error.unwrap_or_else(timed_out)),
+                },
             };
-            may_be_stored = error.outcome() == Outcome::Unknown;
-            let Some(backoff) = self.backoff(&sending, &error) else {
-                return Err(error);
+            let error = match selected.attempt(turn, sending).await {
+                Attempted::Stored(receipt) => return Ok(receipt),
+                Attempted::Failed(error) => error,
+                Attempted::Recalled => {
+                    place.end_attempt();
+                    continue;
+                }
+            };
+
+            sending.may_be_stored |= error.outcome() == Outcome::Unknown;
+            let Some(retry_at) = self.retry_at(sending, &error) else {
+                // If there was no time for this attempt, the previous error explains why.
+                let is_too_late = error.is_lasting() && error.code() == "Timeout";
+                return Err(last_error.filter(|_| is_too_late).unwrap_or(error));
             };
             if let Some(count) = self.retried.due() {
                 let (message_id, error) = (sending.envelope.id(), ErrorChain(&error));
                 tracing::warn!(%message_id, count, %error, "a send failed; retrying");
             }
-            sleep(backoff).await;
+
+            last_error = Some(error);
+            place.end_attempt();
+            sleep_until(retry_at).await;
             sending.ctx.count_attempt();
         }
     }
 
-    /// Returns the delay before the next attempt, or `None` if the send must not be retried.
-    fn backoff(&self, sending: &Sending, error: &SinkError) -> Option<Duration> {
+    /// Returns the time of the next attempt, or `None` if the send must not be retried.
+    fn retry_at(&self, sending: &Sending, error: &SinkError) -> Option<Instant> {
         let policy = RetryPolicy {
             max: MAX_BACKOFF,
             ..RetryPolicy::default()
         };
-        let (attempt, draw) = (sending.ctx.attempt_number(), self.services.draw());
+        let Jitter { draw, drawn_at } = self.jitter();
+        let attempt = sending.ctx.attempt_number();
         let backoff = policy.pause(attempt, Duration::ZERO, error.class(), draw)?;
-        let is_in_time = Instant::now() + backoff < sending.deadline;
-        (is_in_time && self.target.can_retry(error)).then_some(backoff)
+
+        let retry_at = drawn_at + JITTER_INTERVAL + backoff;
+        (retry_at < sending.time.deadline && self.target.can_retry(error)).then_some(retry_at)
+    }
+
+    fn jitter(&self) -> Jitter {
+        let (mut jitter, now) = (lock(&self.jitter), Instant::now());
+        jitter.take_if(|it| !(it.drawn_at..it.drawn_at + JITTER_INTERVAL).contains(&now));
+        *jitter.get_or_insert_with(|| Jitter {
+            draw: self.services.draw(),
+            drawn_at: now,
+        })
     }
 }
 
 impl From<Arc<dyn Sink>> for Sender {
     fn from(sink: Arc<dyn Sink>) -> Self {
-        let capacity = SinkCapacity::new(&*sink, None);
-        Self::of(Target::Sink { sink, capacity }, DEFAULT_SOURCE.to_owned())
+        let capacity = Arc::new(SinkCapacity::new(sink, None));
+        Self::of(Target::Sink(capacity), DEFAULT_SOURCE.to_owned())
     }
 }
 
@@ -232,4 +311,8 @@ impl fmt::Debug for Sender {
             .field("in_flight", &self.shared.in_flight.count())
             .finish_non_exhaustive()
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,113 +4,222 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
 
 use super::capacity::SinkCapacity;
+use super::tenant::{Destination, Destinations, Turn};
+use crate::departure::{Departure, Gate, TimeLimit};
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
 use crate::plugin::Pool;
-use crate::routes::{DeliverError, SinkGuard, TenantRoutes};
-use crate::sink::{Receipt, Sink, deliver_contained};
+use crate::routes::{Attempt, DeliverError, SinkGuard, TenantRoutes};
+use crate::sink::{Receipt, deliver_contained};
 
 pub(super) enum Target {
-    Sink {
-        sink: Arc<dyn Sink>,
-        capacity: SinkCapacity,
-    },
+    Sink(Arc<SinkCapacity>),
     Routes {
         routes: Arc<TenantRoutes>,
-        /// The capacity of each sink that has an attempt in progress.
+        /// The capacity of each sink that has a send in progress.
         capacities: Pool,
     },
 }
 
 /// The state of a send between its attempts.
+#[derive(Clone)]
 pub(super) struct Sending {
     pub(super) envelope: Envelope,
     pub(super) ctx: DeliveryContext,
-    pub(super) deadline: Instant,
+    pub(super) time: TimeLimit,
     /// The results at the sinks of the route, so that a retry skips those that succeeded.
-    pub(super) failed: Option<DeliverError>,
+    pub(super) results: Option<DeliverError>,
+    /// Whether an earlier attempt may have stored the message.
+    pub(super) may_be_stored: bool,
+}
+
+/// The sinks of one attempt. A swap waits until this is dropped.
+pub(super) struct Selected<'a> {
+    pub(super) destinations: Destinations,
+    via: Via<'a>,
+}
+
+enum Via<'a> {
+    Sink(&'a SinkCapacity),
+    Routes(&'a TenantRoutes, Box<Attempt>),
+}
+
+pub(super) enum Attempted {
+    Stored(Receipt),
+    Failed(SinkError),
+    /// The message must wait for an earlier one of its group. This does not count as an attempt.
+    Recalled,
 }
 
 impl Target {
-    pub(super) async fn attempt(
-        &self,
-        turn: impl Sized + Send + Sync,
-        sending: &mut Sending,
-    ) -> Result<Receipt, SinkError> {
+    /// Selects the sinks by the current routes, and checks that they support the message.
+    pub(super) fn select(&self, sending: &mut Sending) -> Result<Selected<'_>, SinkError> {
         match self {
-            Self::Sink { sink, capacity } => {
-                let Sending { envelope, ctx, .. } = &*sending;
-                if ctx.has_additions() {
-                    sink.guarantees().check_additions(ctx)?;
-                }
-                let deliver = || deliver_contained(&**sink, envelope, ctx);
-                capacity.attempt(turn, sending.deadline, deliver).await
+            Self::Sink(capacity) => {
+                let only = destination(Arc::clone(capacity), &sending.envelope, &sending.ctx)?;
+                let (sinks, serial) = (vec![only], 0);
+                Ok(Selected {
+                    destinations: Destinations { sinks, serial },
+                    via: Via::Sink(capacity),
+                })
             }
-            // The routed attempt is boxed, to keep the futures of waiting sends small.
-            Self::Routes { routes, capacities } => {
-                Box::pin(attempt_routed(routes, capacities, turn, sending)).await
-            }
+            Self::Routes { routes, capacities } => select_routed(routes, capacities, sending),
         }
     }
 
     /// Whether a later attempt can succeed soon enough for a caller who waits.
     pub(super) fn can_retry(&self, error: &SinkError) -> bool {
         match error.code() {
-            "NoCredentials" | "InvalidCredentials" => false,
+            "NoCredentials" | "InvalidCredentials" | "SinkPanicked" => false,
             "SinkClosed" => matches!(self, Self::Routes { .. }),
-            _ => true,
+            _ => !error.is_lasting(),
         }
     }
 
     pub(super) fn flush(&self) {
         match self {
-            Self::Sink { sink, .. } => sink.flush(),
+            Self::Sink(capacity) => capacity.sink.flush(),
             Self::Routes { routes, .. } => routes.sinks().iter().for_each(|sink| sink.flush()),
         }
     }
 }
 
-async fn attempt_routed(
-    routes: &TenantRoutes,
-    capacities: &Pool,
-    turn: impl Sized + Send + Sync,
-    sending: &mut Sending,
-) -> Result<Receipt, SinkError> {
-    let attempt = routes.begin_attempt(&sending.envelope, sending.failed.take());
-    let attempt = attempt.map_err(|error| as_one_error(&error, &sending.envelope))?;
-    let remaining = attempt.remaining(&sending.ctx);
-    for (sink, ctx) in remaining.iter().filter(|(_, ctx)| ctx.has_additions()) {
-        let supported = sink.guarantees().check_additions(ctx);
-        supported.map_err(|error| error.at_sink(sink.name()))?;
-    }
-    let (turn, hook, deadline) = (Arc::new(turn), attempt.hook(), sending.deadline);
-    let mut deliveries = Vec::new();
-    for (sink, ctx) in remaining {
-        let (capacity, turn) = (capacity_of(sink, capacities), Arc::clone(&turn));
-        deliveries.push(async move {
-            let deliver = || routes.deliver_to(sink, hook, &ctx);
-            (sink.name(), capacity.attempt(turn, deadline, deliver).await)
-        });
-    }
-    drop(turn);
-    match attempt.finish(join_all(deliveries).await) {
-        Ok(receipts) => Ok(receipts.into_values().next().unwrap_or_default()),
-        Err(failed) => Err(as_one_error(
-            sending.failed.insert(failed),
-            &sending.envelope,
-        )),
+impl Selected<'_> {
+    pub(super) async fn attempt(self, turn: Turn<'_>, sending: &mut Sending) -> Attempted {
+        let Some(gates) = turn.bind(&self.destinations) else {
+            return Attempted::Recalled;
+        };
+        match self.via {
+            Via::Sink(capacity) => attempt_at(capacity, turn, &gates, sending).await,
+            // The routed attempt is boxed, to keep the futures of waiting sends small.
+            Via::Routes(routes, attempt) => {
+                let sinks = &self.destinations.sinks;
+                Box::pin(attempt_routed(
+                    routes, &attempt, sinks, turn, &gates, sending,
+                ))
+                .await
+            }
+        }
     }
 }
 
+fn destination(
+    capacity: Arc<SinkCapacity>,
+    envelope: &Envelope,
+    ctx: &DeliveryContext,
+) -> Result<Destination, SinkError> {
+    if ctx.has_additions() {
+        capacity.sink.guarantees().check_additions(ctx)?;
+    }
+    let group = capacity.group_of(envelope, ctx);
+    Ok(Destination { capacity, group })
+}
+
+fn select_routed<'a>(
+    routes: &'a TenantRoutes,
+    capacities: &Pool,
+    sending: &mut Sending,
+) -> Result<Selected<'a>, SinkError> {
+    let attempt = routes.begin_attempt(&sending.envelope, sending.results.take());
+    let attempt = attempt.map_err(|error| as_one_error(&error, &sending.envelope))?;
+    // A send that has to wait selects its sinks again.
+    sending.results = Some(attempt.earlier_results());
+
+    let (mut sinks, mut serial) = (Vec::new(), 0);
+    for (sink, ctx) in attempt.remaining(&sending.ctx) {
+        let checked = destination(capacity_of(sink, capacities), attempt.hook(), &ctx);
+        sinks.push(checked.map_err(|error| error.at_sink(sink.name()))?);
+        serial = sink.serial;
+    }
+    Ok(Selected {
+        destinations: Destinations { sinks, serial },
+        via: Via::Routes(routes, Box::new(attempt)),
+    })
+}
+
+async fn attempt_at(
+    capacity: &SinkCapacity,
+    turn: Turn<'_>,
+    gates: &[Gate],
+    sending: &mut Sending,
+) -> Attempted {
+    sending.ctx.departure = capacity.departure(turn.number, gates, sending.time);
+    let Sending { envelope, ctx, .. } = &*sending;
+    let departure = ctx.departure.as_ref();
+
+    let deliver = || deliver_contained(&*capacity.sink, envelope, ctx);
+    let hold_turn = move || turn.hold();
+    match capacity
+        .attempt(hold_turn, sending.time, departure, deliver)
+        .await
+    {
+        Ok(receipt) => Attempted::Stored(receipt),
+        Err(error) if is_recall(&error, departure) => Attempted::Recalled,
+        Err(error) => Attempted::Failed(error),
+    }
+}
+
+async fn attempt_routed(
+    routes: &TenantRoutes,
+    attempt: &Attempt,
+    destinations: &[Destination],
+    turn: Turn<'_>,
+    gates: &[Gate],
+    sending: &mut Sending,
+) -> Attempted {
+    let (turn, hook, time) = (Arc::new(turn), attempt.hook(), sending.time);
+    let mut deliveries = Vec::new();
+    for ((sink, mut ctx), to) in attempt
+        .remaining(&sending.ctx)
+        .into_iter()
+        .zip(destinations)
+    {
+        ctx.departure = to.capacity.departure(turn.number, gates, time);
+        let turn = Arc::clone(&turn);
+        deliveries.push(async move {
+            let departure = ctx.departure.as_ref();
+            let deliver = || routes.deliver_to(sink, hook, &ctx);
+            let hold_turn = move || turn.hold();
+            let result = to
+                .capacity
+                .attempt(hold_turn, time, departure, deliver)
+                .await;
+            let has_failed = result.as_ref().is_err_and(|it| !is_recall(it, departure));
+            ((sink.name(), result), has_failed)
+        });
+    }
+    drop(turn);
+
+    let (results, failures): (Vec<_>, Vec<_>) = join_all(deliveries).await.into_iter().unzip();
+    let error = match attempt.finish(results) {
+        Ok(receipts) => {
+            return Attempted::Stored(receipts.into_values().next().unwrap_or_default());
+        }
+        Err(failed) => as_one_error(sending.results.insert(failed), &sending.envelope),
+    };
+    if failures.contains(&true) || !error.class().is_retryable() {
+        return Attempted::Failed(error);
+    }
+    sending.may_be_stored |= error.outcome() == Outcome::Unknown;
+    Attempted::Recalled
+}
+
+/// An interceptor can replace the sink's error, so its code does not identify a recall.
+fn is_recall(error: &SinkError, departure: Option<&Departure>) -> bool {
+    error.class().is_retryable()
+        && error.outcome() == Outcome::NotStored
+        && departure.is_some_and(Departure::is_recalled)
+}
+
 fn capacity_of(sink: &SinkGuard, capacities: &Pool) -> Arc<SinkCapacity> {
-    // The key is the memory address of the sink. The guard keeps the sink alive, so no other sink
-    // can reuse the address meanwhile.
-    let key = format!("{:p}", Arc::as_ptr(sink.instance()).cast::<()>());
-    let create = || Ok::<_, Infallible>(SinkCapacity::new(&**sink, sink.options().concurrency));
+    // The key is the memory address of the sink. The capacity keeps the sink alive, so no other
+    // sink can reuse the address meanwhile.
+    let (instance, concurrency) = (sink.instance(), sink.options().concurrency);
+    let key = format!("{:p}", Arc::as_ptr(instance).cast::<()>());
+    let create = || Ok::<_, Infallible>(SinkCapacity::new(Arc::clone(instance), concurrency));
     let Ok(capacity) = capacities.get_or_try_create(&key, create);
     capacity
 }

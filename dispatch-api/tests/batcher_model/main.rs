@@ -18,15 +18,14 @@ mod adaptive;
     reason = "the model calls a part of it"
 )]
 mod batch;
+#[path = "../../src/departure.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the model has no sender")]
+mod departure;
 mod runtime;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 
-/// This module and the next three provide the crate paths that the batcher's source imports.
-mod departure {
-    pub(crate) use dispatch_api::__private::BatchLimit;
-    pub(crate) use dispatch_api::Departure;
-}
+/// This module and the next two provide the crate paths that the batcher's source imports.
 mod drain {
     pub(crate) use dispatch_api::plugin::DrainReport;
 }

@@ -164,6 +164,9 @@ impl Source for RoleSource {
         }
         match attempt.session {
             Ok(session) => Ok(session.with_role_arn(&self.role.options.role_arn)),
+            Err(error) if attempt.caller.have_expired_for_good(&error.code) => {
+                Err(self.failed(error).lasting())
+            }
             Err(error) => Err(self.failed(error)),
         }
     }

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use dispatch_api::batch::{Answer, BatchEntry, BatchSettings, Batcher, QueueFull};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::retry::throttle_after;
+use futures_util::future::poll_immediate;
+use tokio::task::yield_now;
 
 use super::message::{EncodedMessage, SendingSink};
 use super::request::QueueSender;
@@ -70,10 +73,21 @@ impl SharedBatcher {
     }
 
     /// Queues the message, and waits for its result.
-    pub(super) async fn submit(&self, entry: BatchEntry<EncodedMessage>) -> Answer {
+    pub(super) async fn submit(&self, entry: BatchEntry<EncodedMessage>, is_eager: bool) -> Answer {
         let attempt = entry.entry.attempt;
         let full = |full: QueueFull| full.into_error(throttle_after(attempt, self.services.draw()));
-        self.queue.batcher.submit(entry, full).await
+        let batcher = &self.queue.batcher;
+        let mut answer = pin!(batcher.submit(entry, full));
+
+        if is_eager && batcher.load() == (0, 0) {
+            if let Some(rejected) = poll_immediate(&mut answer).await {
+                return rejected;
+            }
+            // Sends that start together with this one join its batch meanwhile.
+            yield_now().await;
+            batcher.flush();
+        }
+        answer.await
     }
 
     /// Registers this sink's settings with the batcher. Only the first call has an effect.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::batch::BatchEntry;
+use dispatch_api::batch::{BatchEntry, BatchSettings};
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{
     CheckStatus, ConcurrencyLimit, Description, Diagnosis, DrainReport, Fingerprint, Guarantees,
@@ -37,8 +37,21 @@ use crate::options::{SinkConfig, SinkOptions, compat};
 /// The interval within which a FIFO queue deduplicates messages.
 const DEDUP_WINDOW: Duration = Duration::from_secs(300);
 
-/// The linger time of [`SqsSink::for_queue`]. An application's caller usually waits for the send.
+/// The linger time of a busy [`SqsSink::for_queue`]. An application's caller waits for the send.
 const APPLICATION_LINGER_MS: u64 = 1;
+
+/// Its initial limit on requests in flight, which carries a tenant's 1,024 sends in one round trip.
+const APPLICATION_REQUESTS: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
+
+/// A sender keeps this many batches of one FIFO group at the sink.
+const BATCHES_PER_GROUP: usize = 4;
+
+/// Selects the defaults of the `batch_*` options.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Webhooks,
+    Application,
+}
 
 /// A sink that sends deliveries to one SQS queue.
 ///
@@ -96,6 +109,7 @@ const APPLICATION_LINGER_MS: u64 = 1;
 ///
 /// By default, SQS throttles a FIFO queue above 300 requests per second. A
 /// [`Dispatcher`](dispatch_api::dispatch::Dispatcher) keeps the order of a group that is throttled.
+/// A `Sender` keeps it through any request that fails as a whole.
 ///
 /// # Deduplication
 ///
@@ -113,6 +127,8 @@ pub struct SqsSink {
     sending: Arc<SendingSink>,
     /// `None` if batching is disabled.
     batcher: Option<Arc<SharedBatcher>>,
+    /// Whether a message that finds the batcher idle skips the linger time.
+    is_eager: bool,
     services: HostServices,
     sender: Arc<QueueSender>,
     core: SinkCore,
@@ -122,8 +138,9 @@ impl SqsSink {
     /// Creates a sink for an application's own messages from a queue's URL or ARN, without network
     /// access. It uses the ordinary [AWS credentials](crate#credentials).
     ///
-    /// The sink sends each payload as it is ([`Format::Raw`]). A batch waits to fill for 1 ms, and
-    /// the number of requests in flight adapts to the queue.
+    /// The sink sends each payload as it is ([`Format::Raw`]). An idle sink sends at once, and a
+    /// busy one lets a batch fill for 1 ms. The limit on requests in flight starts at 128, and
+    /// adapts to the queue.
     ///
     /// # Errors
     ///
@@ -154,11 +171,11 @@ impl SqsSink {
     ) -> Result<Self, Problems> {
         let options = SinkOptions {
             queue_url: Some(url.as_ref().to_owned()),
-            batch_linger_ms: options.batch_linger_ms.or(Some(APPLICATION_LINGER_MS)),
             ..options
         };
         let services = services.clone().with_adaptive_concurrency(true);
-        Ok(Self::new(options, &services)?.with_format(Format::Raw))
+        let sink = Self::from_struct(options, &services, Purpose::Application)?;
+        Ok(sink.with_format(Format::Raw))
     }
 
     /// Validates the options, reads the configured certificates and creates the sink, without
@@ -168,8 +185,16 @@ impl SqsSink {
     ///
     /// Returns all problems at once, each with its key.
     pub fn new(options: SinkOptions, services: &HostServices) -> Result<Self, Problems> {
+        Self::from_struct(options, services, Purpose::Webhooks)
+    }
+
+    fn from_struct(
+        options: SinkOptions,
+        services: &HostServices,
+        purpose: Purpose,
+    ) -> Result<Self, Problems> {
         let (plain, group) = compat::split_group(&options);
-        let mut sink = Self::from_options(&json!(plain), services)?;
+        let mut sink = Self::build(&json!(plain), services, purpose)?;
         sink.config.group = group.or(sink.config.group);
         sink.options.message_group_id = options.message_group_id;
         Ok(sink)
@@ -181,9 +206,13 @@ impl SqsSink {
     ///
     /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
+        Self::build(options, services, Purpose::Webhooks)
+    }
+
+    fn build(options: &Value, services: &HostServices, purpose: Purpose) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let WithFormat {
-            options,
+            mut options,
             format,
             attributes,
             ..
@@ -194,10 +223,20 @@ impl SqsSink {
             attributes: FixedAttributes(attributes),
             ..options.check(services, problems)?
         };
+
+        let is_eager = purpose == Purpose::Application && options.batch_linger_ms.is_none();
         if let Some(batch) = &mut config.batch {
             batch.adaptive_inflight =
                 services.adaptive_concurrency() && options.batch_max_inflight.is_none();
+            if purpose == Purpose::Application && batch.adaptive_inflight {
+                batch.max_inflight = APPLICATION_REQUESTS;
+            }
+            if is_eager {
+                batch.linger = Duration::from_millis(APPLICATION_LINGER_MS);
+                options.batch_linger_ms = Some(APPLICATION_LINGER_MS);
+            }
         }
+
         let client = Client::new(&config.connection, services)?;
         let sending = SendingSink::new(client, config.connection.timeout);
         let batcher = config
@@ -208,6 +247,7 @@ impl SqsSink {
         Ok(Self {
             dedup_scope: Fingerprint::of(queue.map(str::as_bytes)),
             batcher: batcher.map(Arc::new),
+            is_eager,
             sending,
             sender: Arc::new(QueueSender::new(&config.queue, services)),
             options: compat::resolved(options, &config),
@@ -264,9 +304,8 @@ impl SqsSink {
         })
     }
 
-    fn max_queued(&self) -> Option<NonZeroUsize> {
-        let batch = self.config.batch.as_ref()?;
-        let mut max = batch.queue_max_entries.min(batch.queue_max_tenant_entries);
+    fn declare_queue(&self, batch: &BatchSettings, guarantees: &mut Guarantees) {
+        let mut max = batch.queue_max_entries;
         // A message that the batcher rejects after a wait for the claim check has lost its position.
         if self.services.claim_check().is_some()
             && self.config.queue.is_fifo()
@@ -274,7 +313,13 @@ impl SqsSink {
         {
             max = max.min(batch.queue_max_bytes / self.largest_message());
         }
-        NonZeroUsize::new(max)
+
+        guarantees.max_queued_total = NonZeroUsize::new(max);
+        guarantees.max_queued = NonZeroUsize::new(max.min(batch.queue_max_tenant_entries));
+        if self.config.queue.is_fifo() {
+            let window = batch.max_entries.get() * BATCHES_PER_GROUP;
+            guarantees.max_queued_per_key = NonZeroUsize::new(window);
+        }
     }
 
     /// Returns the encoded message and its ordering key. This is a separate function so that its
@@ -318,7 +363,9 @@ impl SqsSink {
                 } else if let Some(deadline) = ctx.deadline() {
                     entry = entry.with_deadline(deadline);
                 }
-                batcher.submit(entry).await
+                batcher
+                    .submit(entry, self.is_eager && !ctx.is_direct())
+                    .await
             }
             // Boxed, to keep the future of a batched delivery small.
             _ => Box::pin(self.sender.send_single(&message, deadline)).await,
@@ -368,7 +415,9 @@ impl Sink for SqsSink {
             )
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
-        guarantees.max_queued = self.max_queued();
+        if let Some(batch) = &self.config.batch {
+            self.declare_queue(batch, &mut guarantees);
+        }
         if is_fifo {
             let ordering = match self.batcher {
                 Some(_) => Ordering::PerKey,

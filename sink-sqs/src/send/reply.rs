@@ -1,6 +1,9 @@
 //! Converts a `SendMessage` or `SendMessageBatch` response to a receipt or error per message.
 
+use std::cell::LazyCell;
+
 use dispatch_api::batch::{Answer, BatchReply};
+use dispatch_api::retry::{Draw, throttle_after};
 use dispatch_api::{Outcome, Receipt, SinkError};
 
 use super::message::EncodedMessage;
@@ -17,7 +20,7 @@ use crate::wire::{BatchResponse, Sent, parse_reply};
 pub(super) fn read_reply(context: &ReplyContext<'_>, message: &EncodedMessage) -> Answer {
     let reply = &context.exchange.reply;
     if reply.status != 200 {
-        return Err(request_error(context, message, 1));
+        return Err(request_error(context, message, 1, context.services.draw()));
     }
     parse_reply(&reply.body)
         .map_err(|_| not_json())
@@ -34,12 +37,14 @@ pub(super) fn read_batch_reply(
     messages: &[EncodedMessage],
 ) -> (Vec<Answer>, usize) {
     let reply = &context.exchange.reply;
+    // Messages that are throttled together get the same backoff, so that their retry is a batch too.
+    let draw = LazyCell::new(|| context.services.draw());
     let response: BatchResponse = match (reply.status, parse_reply(&reply.body)) {
         (200, Ok(response)) => response,
         (status, _) => {
             let error = |message| match status {
                 200 => reply.identify(not_json()),
-                _ => request_error(context, message, messages.len()),
+                _ => request_error(context, message, messages.len(), *draw),
             };
             return (
                 messages.iter().map(|message| Err(error(message))).collect(),
@@ -59,7 +64,7 @@ pub(super) fn read_batch_reply(
     }
     for entry in response.failed {
         let error = match message_at(entry.index) {
-            Some(message) => sending(context, message).entry_error(&entry),
+            Some(message) => sending(context, message, *draw).entry_error(&entry),
             None => not_json(),
         };
         answers.note(entry.index, Err(error));
@@ -69,7 +74,12 @@ pub(super) fn read_batch_reply(
 }
 
 /// Returns the error for one message of a rejected request that contained `count` messages.
-fn request_error(context: &ReplyContext<'_>, message: &EncodedMessage, count: usize) -> SinkError {
+fn request_error(
+    context: &ReplyContext<'_>,
+    message: &EncodedMessage,
+    count: usize,
+    draw: Draw,
+) -> SinkError {
     let reply = &context.exchange.reply;
     // An oversized batch is split and resent, so only a single message can be too large.
     if count == 1 && is_too_long(reply) {
@@ -79,13 +89,17 @@ fn request_error(context: &ReplyContext<'_>, message: &EncodedMessage, count: us
              claim check and lower inline_max_bytes (not with the raw format)",
         ));
     }
-    sending(context, message).request_error()
+    sending(context, message, draw).request_error()
 }
 
-fn sending<'a>(context: &ReplyContext<'a>, message: &'a EncodedMessage) -> ReplyContext<'a> {
+fn sending<'a>(
+    context: &ReplyContext<'a>,
+    message: &'a EncodedMessage,
+    draw: Draw,
+) -> ReplyContext<'a> {
     ReplyContext {
         message: Some(SentMessage {
-            attempt: message.attempt,
+            backoff: throttle_after(message.attempt, draw),
             json: &message.members,
         }),
         ..*context

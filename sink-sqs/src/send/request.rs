@@ -1,6 +1,5 @@
 //! The requests that send messages: `SendMessage` and `SendMessageBatch`.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use dispatch_api::batch::{Answer, BatchSender, Flush};
@@ -20,6 +19,7 @@ use crate::wire::{SEND_MESSAGE, SEND_MESSAGE_BATCH, send_message, send_message_b
 #[derive(Debug)]
 pub(super) struct QueueSender {
     queue_url: String,
+    is_fifo: bool,
     services: HostServices,
     telemetry: SinkTelemetry,
 }
@@ -28,6 +28,7 @@ impl QueueSender {
     pub(super) fn new(queue: &QueueUrl, services: &HostServices) -> Self {
         Self {
             queue_url: queue.as_str().to_owned(),
+            is_fifo: queue.is_fifo(),
             services: services.clone(),
             telemetry: SinkTelemetry::new(queue.name(), services),
         }
@@ -75,6 +76,29 @@ impl QueueSender {
             return Err(SinkError::transient(Outcome::NotStored, "Timeout", text));
         }
         self.send_single(message, Instant::now() + remaining).await
+    }
+
+    /// Sends `messages` in one request or, if that is too large, in halves. Appends their results.
+    async fn send_splitting(&self, messages: &[EncodedMessage], answers: &mut Vec<Answer>) {
+        let total = answers.len() + messages.len();
+        let is_retryable = |it: &Answer| it.as_ref().is_err_and(|it| it.class().is_retryable());
+
+        let mut parts = vec![messages];
+        while let Some(part) = parts.pop() {
+            let Some(answered) = self.send_once(part).await else {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+                continue;
+            };
+
+            // The remaining parts would overtake the retry of a failed request, so they fail too.
+            if self.is_fifo && answered.iter().all(is_retryable) {
+                let failure = answered.last().cloned();
+                answers.extend(answered);
+                return answers.extend(failure.into_iter().cycle().take(total - answers.len()));
+            }
+            answers.extend(answered);
+        }
     }
 
     /// Sends `messages` in one request. Returns `None` if the destination rejects the request as
@@ -144,19 +168,8 @@ impl BatchSender for QueueSender {
         let mut answers = Vec::with_capacity(messages.len());
         // A batch needs several requests if its sinks differ in endpoint or timeout. Send them
         // sequentially, because a message group may span requests.
-        let mut waiting: VecDeque<_> = messages
-            .chunk_by(|one, next| one.sink.can_share_request(&next.sink))
-            .collect();
-        while let Some(part) = waiting.pop_front() {
-            match self.send_once(part).await {
-                Some(answered) => answers.extend(answered),
-                None => {
-                    // Send both halves before the remaining parts, to preserve the order.
-                    let (first, second) = part.split_at(part.len() / 2);
-                    waiting.push_front(second);
-                    waiting.push_front(first);
-                }
-            }
+        for part in messages.chunk_by(|one, next| one.sink.can_share_request(&next.sink)) {
+            self.send_splitting(part, &mut answers).await;
         }
         answers
     }

@@ -2,14 +2,18 @@
 
 use std::path::PathBuf;
 
-use dispatch_api::{Outcome, Sink, SinkError};
+use dispatch_api::{Outcome, Sender, Sink, SinkError};
+use http::StatusCode;
+use serde_json::json;
 use sink_sqs::{AssumeRoleOptions, SinkOptions};
 use sink_testkit::conformance::Observer;
-use sink_testkit::sqs::Credentials;
+use sink_testkit::sqs::{Answer, Credentials, Fault};
+use tokio::time::timeout;
 
 use crate::bench::{ctx, envelope, parts, run_again, sink_of};
 use crate::raw::{RawServer, Then};
 use crate::sources::{SECRET, World, form};
+use crate::wait::HANG_TIMEOUT;
 
 pub(crate) const ROLE: &str = "arn:aws:iam::123456789012:role/sender";
 
@@ -49,6 +53,9 @@ fn profiles(world: &World) -> String {
          [profile keys]\naws_access_key_id = OWN\naws_secret_access_key = {SECRET}\n\
          [profile process]\ncredential_process = echo {SECRET} >&2; exit 3\n\
          [profile web]\nservices = local\nrole_arn = {ROLE}\nweb_identity_token_file = {token}\n\
+         [profile invalid]\nrole_arn = {ROLE}\nsource_profile = invalid\n\
+         [profile sso]\nsso_session = work\nsso_account_id = 1\nsso_role_name = sender\n\
+         [sso-session work]\nsso_region = us-east-1\nsso_start_url = {origin}\n\
          [profile refused]\nservices = local\nrole_arn = {ROLE}/refused\nsource_profile = keys\n"
     )
 }
@@ -142,6 +149,43 @@ async fn any_want_of_credentials_is_transient_and_logged_once_without_a_secret()
         assert!(!log.contains(SECRET), "{log}");
     }
     assert_eq!(world.server.connections(), 0);
+}
+
+#[tokio::test]
+async fn a_sender_retries_only_credentials_that_can_be_refreshed() {
+    let Some((world, _)) = alone().await else {
+        return;
+    };
+    let send = async |options| {
+        // A request whose credentials are replaced is sent twice.
+        let body = json!({"__type": "ExpiredTokenException"});
+        let expired = Fault::answer(Answer::json(StatusCode::FORBIDDEN, &body));
+        world.server.clear_faults();
+        world.server.fault(None, expired.times(2));
+        let sending = Sender::new(sink_of(options, &world.services)).send(envelope());
+        timeout(HANG_TIMEOUT, sending).await.unwrap()
+    };
+    let own_keys = SinkOptions {
+        assume_role: None,
+        ..role(&world, |_, _| ())
+    };
+    let sso = if cfg!(feature = "sso") {
+        "run `aws sso login`"
+    } else {
+        "cargo feature"
+    };
+
+    for (options, cause) in [
+        (profile(&world, "invalid"), "InvalidCredentials"),
+        (profile(&world, "sso"), sso),
+        (profile(&world, "keys"), "ExpiredToken"),
+        (own_keys, "ExpiredToken"),
+    ] {
+        let error = send(options).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+        assert!(error.class().is_retryable(), "{error}");
+    }
+    send(profile(&world, "web")).await.unwrap();
 }
 
 #[tokio::test]

@@ -2,21 +2,25 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
 use dispatch_api::message::Format;
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{BuiltSink, HostServices};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{Envelope, ErrorClass, Outgoing, Sender, SinkError};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 use sink_sqs::{SinkOptions, SqsSink};
 use sink_testkit::doubles::MemoryClaimCheck;
-use sink_testkit::sqs::{EntryFault, Fault, Operation, PeekedMessage, SqsServer};
+use sink_testkit::sqs::{Answer, EntryFault, Fault, Operation, PeekedMessage, SqsServer};
+use tokio::time::Instant;
 
 use crate::bench::{FIFO_QUEUE, QUEUE, config, ctx, hooks, names};
 use crate::test_size::sized;
+use crate::wait::HANG_TIMEOUT;
 
 async fn server() -> SqsServer {
     let server = SqsServer::start().await.unwrap();
@@ -79,6 +83,81 @@ async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
             assert!(requests <= count / 10 + count / 100, "{requests} requests");
         }
     }
+}
+
+/// `SINK_SQS_BURST_MESSAGES` sets the number of sends.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_keep_their_order_and_their_batches_through_failed_requests_and_a_swap() {
+    const GROUPS: usize = 100;
+    let count: usize = std::env::var("SINK_SQS_BURST_MESSAGES")
+        .map_or(sized(4_000, 10_000), |it| it.parse().unwrap());
+    let server = server().await;
+    for fault in [Fault::reset(), Fault::reset().after_storing()] {
+        let seen = AtomicUsize::new(0);
+        let fault = fault.when(move |_| seen.fetch_add(1, Relaxed) % 100 == 50);
+        server.fault(Operation::SendMessageBatch, fault.always());
+    }
+    let sinks = || {
+        let sink = Arc::new(sink(&server, FIFO_QUEUE, |_| ()));
+        vec![NamedSink::new("orders", BuiltSink::new(sink))]
+    };
+    let table = RouteTable::new().with_source("shop", sinks(), Default::default());
+    let routes = Arc::new(TenantRoutes::new(table));
+    let sender = Sender::for_routes(Arc::clone(&routes), "shop");
+
+    let send = async |number: usize| {
+        let message = Outgoing::text(number.to_string()).group((number % GROUPS).to_string());
+        sender.send(message.tenant("acme")).await.unwrap();
+        if number == count / 3 {
+            routes
+                .swap_tenant("acme", Some(sinks()), Instant::now())
+                .await;
+        }
+    };
+    join_all((0..count).map(send)).await;
+
+    let stored = server.messages(FIFO_QUEUE).unwrap();
+    let mut next = Vec::from_iter(0..GROUPS);
+    for number in stored.iter().map(|it| it.body.parse::<usize>().unwrap()) {
+        assert_eq!(number, next[number % GROUPS]);
+        next[number % GROUPS] += GROUPS;
+    }
+    assert_eq!(stored.len(), count);
+    let requests = server.requests_of(Operation::SendMessageBatch).len();
+    println!("{count} messages in {requests} requests");
+    assert!(requests <= count / 8, "{requests} requests");
+}
+
+#[tokio::test]
+async fn the_second_half_of_a_split_batch_does_not_overtake_the_first() {
+    let server = server().await;
+    let too_large = Answer::new(http::StatusCode::PAYLOAD_TOO_LARGE);
+    server.fault(None, Fault::answer(too_large));
+    server.fault(None, Fault::reset());
+    let sender = Sender::new(sink(&server, FIFO_QUEUE, |_| ()));
+    let sends = names(0..10)
+        .into_iter()
+        .map(|it| sender.send(Outgoing::text(it)));
+    try_join_all(sends).await.unwrap();
+
+    let stored = server.messages(FIFO_QUEUE).unwrap().into_iter();
+    assert_eq!(Vec::from_iter(stored.map(|it| it.body)), names(0..10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_sink_sends_what_starts_together_without_a_timer() {
+    let server = server().await;
+    let sender = Sender::new(sink(&server, QUEUE, |_| ()));
+    let began = Instant::now();
+    for count in [1, 7, 1] {
+        let sends = (0..count).map(|_| tokio::spawn(sender.send(Outgoing::text("x"))));
+        // While a blocking task runs, the paused clock does not advance.
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv_timeout(HANG_TIMEOUT));
+        assert!(try_join_all(sends).await.unwrap().iter().all(Result::is_ok));
+    }
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(server.requests_of(Operation::SendMessageBatch).len(), 3);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::adaptive::AdaptiveLimit;
+use crate::adaptive::{AdaptiveLimit, INITIAL_LIMIT};
 use crate::departure::BatchLimit;
 use crate::dispatch::report::Limit;
 use crate::routes::RateLimit;
@@ -74,7 +74,7 @@ impl Limiter {
         }
         if limits.concurrency != self.limits.concurrency {
             let is_adaptive = limits.concurrency == Concurrency::Adaptive;
-            self.adaptive = is_adaptive.then(|| Box::new(AdaptiveLimit::new(now)));
+            self.adaptive = is_adaptive.then(|| Box::new(AdaptiveLimit::new(INITIAL_LIMIT, now)));
         }
         self.limits = limits;
     }
@@ -83,7 +83,7 @@ impl Limiter {
     pub(super) fn restart(&mut self, now: Instant) {
         self.batches = None;
         if let Some(adaptive) = &mut self.adaptive {
-            **adaptive = AdaptiveLimit::new(now);
+            **adaptive = AdaptiveLimit::new(INITIAL_LIMIT, now);
         }
     }
 

@@ -8,8 +8,8 @@ use aws_sdk_sts::error::{ErrorMetadata, SdkError};
 use aws_sdk_sts::operation::RequestId as _;
 use aws_sdk_sts::operation::assume_role::AssumeRoleError;
 use aws_sdk_sts::operation::assume_role_with_web_identity::AssumeRoleWithWebIdentityError;
-use dispatch_api::SinkError;
 use dispatch_api::plugin::shown;
+use dispatch_api::{Outcome, SinkError};
 
 use crate::identity::errors::{HOST_STEP, StsError, causes, io_cause, provider_failed};
 
@@ -42,11 +42,34 @@ pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkE
     let step = format!("{HOST_STEP} from {provider}");
     match from_sts {
         Some(error) => error.into_error(&step, ""),
+        None if causes(error).any(needs_sso_login) => {
+            let cause = "the SSO login is missing or has expired: run `aws sso login`";
+            StsError::new(cause).into_error(&step, "").lasting()
+        }
+        None if is_invalid_profile(error) => {
+            let text = provider_failed(error, provider).text().to_owned();
+            SinkError::transient(Outcome::NotStored, "InvalidCredentials", text)
+        }
         None => match endpoint_cause(error) {
             Some(cause) => StsError::new(cause).into_error(&step, ""),
             None => provider_failed(error, provider),
         },
     }
+}
+
+/// The SDK's types for these errors are private, so only their texts identify them.
+fn needs_sso_login(cause: &(dyn Error + 'static)) -> bool {
+    let text = cause.to_string();
+    // The last two come from profiles without an `sso_session`.
+    text.starts_with("the SSO token has expired")
+        || text.starts_with("failed to load the cached SSO token")
+        || text.starts_with("UnauthorizedException")
+        || (text.starts_with("failed to read") && text.contains("sso/cache"))
+}
+
+fn is_invalid_profile(error: &CredentialsError) -> bool {
+    matches!(error, CredentialsError::InvalidConfiguration(_))
+        && causes(error).any(|it| it.to_string().starts_with("ProfileFile provider"))
 }
 
 pub(super) fn assume_role_failed(error: &SdkError<AssumeRoleError>) -> StsError {

@@ -123,6 +123,8 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     promised.batches = profile.guarantees.batches;
     promised.default_concurrency = profile.guarantees.default_concurrency;
     promised.max_queued = profile.guarantees.max_queued;
+    promised.max_queued_total = profile.guarantees.max_queued_total;
+    promised.max_queued_per_key = profile.guarantees.max_queued_per_key;
     // The cases in `additions` run for each feature that the sink declares. The sink may declare
     // more of these features than the profile does, but not fewer.
     promised.supports_attributes &= profile.guarantees.supports_attributes;

@@ -1,5 +1,10 @@
 //! The limits, retries and errors of a `Sender`, on a paused clock.
 
+mod load;
+mod order;
+mod polling;
+mod queue;
+
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +61,16 @@ async fn only_errors_that_can_clear_in_time_are_retried() {
         (
             vec![failing("NoCredentials")],
             Err(("NoCredentials", NotStored)),
+            0,
+        ),
+        (
+            vec![failing("SinkPanicked")],
+            Err(("SinkPanicked", NotStored)),
+            0,
+        ),
+        (
+            vec![busy().map_err(SinkError::lasting)],
+            Err(("Busy", NotStored)),
             0,
         ),
         (

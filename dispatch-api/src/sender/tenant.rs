@@ -1,0 +1,410 @@
+//! Decides when each of a tenant's sends may start an attempt.
+//!
+//! A send is numbered at its first poll, and joins a *lane*: that of its group at a sink that keeps
+//! order, and otherwise the tenant's only one. A send to several sinks can be in several lanes. It
+//! starts when it is the first that waits in its lanes, their *windows* are not full, and it has
+//! been granted *room* under the tenant's limit. It is then *active* until the attempt ends.
+//!
+//! For example, sends 1 to 40 of a FIFO group fill its window, and the request with 1 to 10 fails.
+//! That closes the lane's gate, so the sink returns 11 to 40 unsent. All 40 wait again, in front
+//! of 41. When send 1 has finished its backoff, they start in order with a new gate.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Poll, Waker};
+
+use foldhash::HashMap;
+
+use super::capacity::{Group, SinkCapacity};
+use super::lock;
+use crate::departure::Gate;
+
+/// A group's turn gives it room for this fraction of its window, which is about one batch.
+const TURNS_PER_WINDOW: usize = 4;
+
+/// The sinks of one attempt.
+pub(super) struct Destinations {
+    pub(super) sinks: Vec<Destination>,
+    /// The version of the routes that selected them.
+    pub(super) serial: u64,
+}
+
+pub(super) struct Destination {
+    pub(super) capacity: Arc<SinkCapacity>,
+    pub(super) group: Group,
+}
+
+#[derive(Default)]
+pub(super) struct Tenant(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    next_number: u64,
+    sends: HashMap<u64, Entry>,
+    lanes: HashMap<Group, Lane>,
+    /// The number of sends that may have room, and the number that have it.
+    limit: usize,
+    granted: usize,
+    /// The sends that lack only room. Each is the first of its lane, so the lanes take turns.
+    requests: VecDeque<u64>,
+    groupings: Vec<Weak<Grouping>>,
+}
+
+struct Entry {
+    lanes: Vec<Group>,
+    room: Room,
+    is_active: bool,
+    waker: Option<Waker>,
+    _groupings: Vec<Arc<Grouping>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Room {
+    NotRequested,
+    Requested,
+    /// A send keeps its room during backoffs, so that an outage does not multiply the requests.
+    Granted,
+}
+
+#[derive(Default)]
+struct Lane {
+    members: usize,
+    /// The sends that hold back later ones.
+    waiting: BTreeSet<u64>,
+    active: usize,
+    /// The maximum number of active sends.
+    window: Option<usize>,
+    gate: Gate,
+    /// The version of the routes that the active sends use.
+    serial: u64,
+}
+
+/// A sink that has chosen the lanes of unfinished sends.
+struct Grouping {
+    sink: Arc<SinkCapacity>,
+    serial: u64,
+}
+
+/// A send's membership of its lanes, which ends when it is dropped.
+pub(super) struct Place<'a> {
+    tenant: &'a Tenant,
+    number: u64,
+}
+
+/// The permission to start an attempt. Drop it once every sink has fixed the message's position.
+pub(super) struct Turn<'a> {
+    tenant: &'a Tenant,
+    pub(super) number: u64,
+    is_held: AtomicBool,
+}
+
+impl Tenant {
+    /// Gives a new send its place, and its turn if it need not wait. `group_at` returns the
+    /// message's group at a sink that is not among the destinations.
+    pub(super) fn join(
+        &self,
+        destinations: &Destinations,
+        group_at: impl Fn(&SinkCapacity) -> Group,
+    ) -> (Place<'_>, Option<Turn<'_>>) {
+        let mut state = lock(&self.0);
+        let number = state.add(destinations, group_at);
+        let place = Place {
+            tenant: self,
+            number,
+        };
+
+        if state.try_start(number) {
+            // This turn holds nobody back yet. Until the current poll returns, only other threads
+            // can start a send, and theirs are not ordered with this one.
+            let turn = place.new_turn(false);
+            return (place, Some(turn));
+        }
+        state.hold(number);
+        (place, None)
+    }
+}
+
+impl<'a> Place<'a> {
+    /// Waits until the send may start an attempt.
+    pub(super) async fn turn(&self) -> Turn<'a> {
+        poll_fn(|cx| {
+            let mut state = lock(&self.tenant.0);
+            state.hold(self.number);
+            state.entry(self.number).waker = None;
+            if state.try_start(self.number) {
+                return Poll::Ready(self.new_turn(true));
+            }
+            state.entry(self.number).waker = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Ends an attempt that will be repeated. If a gate has closed, the send keeps its position
+    /// during its backoff.
+    pub(super) fn end_attempt(&self) {
+        let mut state = lock(&self.tenant.0);
+        let mut is_closed = false;
+        state.entry(self.number).is_active = false;
+        state.for_lanes(self.number, |_, lane| {
+            lane.active -= 1;
+            is_closed |= lane.gate.is_closed();
+        });
+
+        if is_closed {
+            state.hold(self.number);
+        }
+        state.wake_next(self.number);
+    }
+
+    fn new_turn(&self, is_held: bool) -> Turn<'a> {
+        Turn {
+            tenant: self.tenant,
+            number: self.number,
+            is_held: AtomicBool::new(is_held),
+        }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        // The entry may have the last reference to a sink, so it is dropped outside the lock.
+        let _entry = lock(&self.tenant.0).remove(self.number);
+    }
+}
+
+impl Turn<'_> {
+    /// Applies the limits of the attempt's sinks, and returns the gates that its deliveries must
+    /// pass. Returns `None` if the attempt must not be made, because the routes have changed and
+    /// earlier sends may still be at the previous sink.
+    pub(super) fn bind(&self, destinations: &Destinations) -> Option<Vec<Gate>> {
+        let sinks = || destinations.sinks.iter();
+        let has_window = sinks().any(|it| it.capacity.window.is_some());
+        let (mut gates, mut is_overtaking) = (Vec::new(), false);
+
+        let mut state = lock(&self.tenant.0);
+        state.raise_limit(destinations);
+        state.for_lanes(self.number, |group, lane| {
+            let of_lane = sinks().filter(|it| it.group == *group);
+            lane.window = of_lane.filter_map(|it| it.capacity.window).min();
+            if lane.active == 1 {
+                lane.serial = destinations.serial;
+            }
+            if has_window {
+                is_overtaking |= lane.serial != destinations.serial;
+                gates.push(lane.gate.clone());
+            }
+        });
+
+        if is_overtaking {
+            gates.iter().for_each(|gate| gate.close_after(self.number));
+            return None;
+        }
+        Some(gates)
+    }
+
+    /// Holds back later sends until the turn is dropped. Call it before waiting for a sink.
+    pub(super) fn hold(&self) {
+        if !self.is_held.swap(true, Relaxed) {
+            lock(&self.tenant.0).hold(self.number);
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        if *self.is_held.get_mut() {
+            let mut state = lock(&self.tenant.0);
+            state.for_lanes(self.number, |_, lane| _ = lane.waiting.remove(&self.number));
+            state.wake_next(self.number);
+        }
+    }
+}
+
+impl State {
+    fn add(&mut self, to: &Destinations, group_at: impl Fn(&SinkCapacity) -> Group) -> u64 {
+        // The single lane of a sink without order would make the groups wait for each other.
+        let keeps_order = to.sinks.iter().any(|it| it.capacity.keeps_order);
+        let own = (to.sinks.iter()).filter(|it| it.capacity.keeps_order == keeps_order);
+        let mut lanes: Vec<_> = own.clone().map(|it| it.group.clone()).collect();
+        let groupings = own.map(|it| self.grouping(&it.capacity, to.serial));
+        let groupings = groupings.collect();
+
+        // A swap can change the groups, and the sends from before it still wait in their old lanes.
+        for former in self.groupings.iter().filter_map(Weak::upgrade) {
+            let is_former = |it: &Destination| Arc::ptr_eq(&it.capacity, &former.sink);
+            if former.serial < to.serial && !to.sinks.iter().any(is_former) {
+                lanes.push(group_at(&former.sink));
+            }
+        }
+        lanes.sort_unstable();
+        lanes.dedup();
+
+        for group in &lanes {
+            let new = || Lane {
+                serial: to.serial,
+                ..Lane::default()
+            };
+            self.lanes.entry(group.clone()).or_insert_with(new).members += 1;
+        }
+        self.raise_limit(to);
+        self.next_number += 1;
+        let entry = Entry {
+            lanes,
+            room: Room::NotRequested,
+            is_active: false,
+            waker: None,
+            _groupings: groupings,
+        };
+        self.sends.insert(self.next_number, entry);
+        self.next_number
+    }
+
+    fn grouping(&mut self, sink: &Arc<SinkCapacity>, serial: u64) -> Arc<Grouping> {
+        let mut known = self.groupings.iter().rev().filter_map(Weak::upgrade);
+        if let Some(found) = known.find(|it| it.serial == serial && Arc::ptr_eq(&it.sink, sink)) {
+            return found;
+        }
+
+        let sink = Arc::clone(sink);
+        let grouping = Arc::new(Grouping { sink, serial });
+        self.groupings.retain(|it| it.strong_count() > 0);
+        self.groupings.push(Arc::downgrade(&grouping));
+        grouping
+    }
+
+    /// A sink with a lower limit than the tenant's other sinks defers its excess itself.
+    fn raise_limit(&mut self, to: &Destinations) {
+        let limit = to.sinks.iter().map(|it| it.capacity.per_tenant).min();
+        self.limit = self.limit.max(limit.unwrap_or(1));
+        self.grant_room();
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Entry> {
+        let entry = self.sends.remove(&number)?;
+        for group in &entry.lanes {
+            let lane = self.lanes.get_mut(group).expect(LANE_EXISTS);
+            lane.members -= 1;
+            lane.active -= usize::from(entry.is_active);
+            lane.waiting.remove(&number);
+            if lane.members == 0 {
+                self.lanes.remove(group);
+            } else if let Some(next) = lane.next() {
+                self.wake(next);
+            }
+        }
+
+        if entry.room == Room::Granted {
+            self.granted -= 1;
+        }
+        self.grant_room();
+        Some(entry)
+    }
+
+    /// Makes the send active if it may start.
+    fn try_start(&mut self, number: u64) -> bool {
+        let mut lanes = self.sends[&number].lanes.iter();
+        if !lanes.all(|group| self.lanes[group].admits(number)) {
+            return false;
+        }
+
+        if self.entry(number).room == Room::NotRequested {
+            self.entry(number).room = Room::Requested;
+            self.requests.push_back(number);
+            self.grant_room();
+        }
+        if self.entry(number).room != Room::Granted {
+            return false;
+        }
+
+        self.entry(number).is_active = true;
+        self.for_lanes(number, |_, lane| {
+            if lane.active == 0 && lane.gate.is_closed() {
+                lane.gate = Gate::default();
+            }
+            lane.active += 1;
+        });
+        true
+    }
+
+    /// Grants room to the lanes in turn. A group gets room for a whole batch at once, because a
+    /// request with a part of that batch would lock the group for a round trip.
+    fn grant_room(&mut self) {
+        while let Some(&first) = self.requests.front() {
+            let Some(entry) = self.sends.get(&first) else {
+                self.requests.pop_front();
+                continue;
+            };
+
+            let mut followers = Vec::new();
+            if let [group] = &*entry.lanes
+                && let lane = &self.lanes[group]
+                && let Some(window) = lane.window
+            {
+                let batch = (window / TURNS_PER_WINDOW).clamp(1, self.limit);
+                let behind = lane.waiting.range(first + 1..).take(batch - 1).copied();
+                // A send with another lane could keep the room from its predecessor there.
+                followers.extend(behind.take_while(|it| self.sends[it].lanes.len() == 1));
+            }
+            if self.granted + followers.len() >= self.limit {
+                return;
+            }
+
+            self.requests.pop_front();
+            for number in followers.into_iter().chain([first]) {
+                let before = std::mem::replace(&mut self.entry(number).room, Room::Granted);
+                self.granted += usize::from(before != Room::Granted);
+            }
+            self.wake(first);
+        }
+    }
+
+    fn hold(&mut self, number: u64) {
+        self.for_lanes(number, |_, lane| _ = lane.waiting.insert(number));
+    }
+
+    /// Wakes the sends that are next in the lanes of this one.
+    fn wake_next(&self, number: u64) {
+        let lanes = self.sends[&number].lanes.iter();
+        for next in lanes.filter_map(|group| self.lanes[group].next()) {
+            self.wake(next);
+        }
+    }
+
+    fn wake(&self, number: u64) {
+        let entry = &self.sends[&number];
+        if let Some(waker) = &entry.waker
+            && entry.room != Room::Requested
+        {
+            waker.wake_by_ref();
+        }
+    }
+
+    fn for_lanes(&mut self, number: u64, mut visit: impl FnMut(&Group, &mut Lane)) {
+        for group in &self.sends[&number].lanes {
+            visit(group, self.lanes.get_mut(group).expect(LANE_EXISTS));
+        }
+    }
+
+    fn entry(&mut self, number: u64) -> &mut Entry {
+        let entry = self.sends.get_mut(&number);
+        entry.expect("a send has an entry for as long as it has a place")
+    }
+}
+
+const LANE_EXISTS: &str = "a lane exists for as long as it has members";
+
+impl Lane {
+    fn admits(&self, number: u64) -> bool {
+        let is_first = self.waiting.first().is_none_or(|first| number <= *first);
+        let has_space = self.window.is_none_or(|window| self.active < window);
+        // Behind a closed gate, an active send may still return to the front of the lane.
+        is_first && has_space && (self.active == 0 || !self.gate.is_closed())
+    }
+
+    fn next(&self) -> Option<u64> {
+        self.waiting.first().copied().filter(|it| self.admits(*it))
+    }
+}

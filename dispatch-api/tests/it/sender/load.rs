@@ -1,0 +1,80 @@
+//! Bursts, busy groups and overload.
+
+use std::sync::Arc;
+
+use dispatch_api::plugin::Ordering;
+use dispatch_api::{Outcome, Sender, Sink};
+use futures_util::future::try_join_all;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::queue::{Queue, ROUND_TRIP, message};
+use super::{failing, lost, throttled};
+use crate::support::{SECOND, Scripted, hook, stored};
+
+#[tokio::test(start_paused = true)]
+async fn one_failed_request_costs_one_retry() {
+    for failure in [lost(), throttled(1), failing("Timeout")] {
+        let queue = Queue::new(move |request| {
+            if request == 1 {
+                failure.clone()
+            } else {
+                stored()
+            }
+        });
+        let sender = Sender::from(queue.sink(Ordering::None));
+        let burst = |count| try_join_all((0..count).map(|it| sender.send(message(it, 0))));
+        burst(10).await.unwrap();
+        assert_eq!(queue.log().requests, 2);
+
+        let began = Instant::now();
+        burst(1_000).await.unwrap();
+        assert!(began.elapsed() < 2 * ROUND_TRIP, "{:?}", began.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_group_delays_no_other_group_or_tenant() {
+    let sender = Sender::from(Queue::healthy().sink(Ordering::PerKey));
+    let busy = tokio::spawn(try_join_all(
+        (0..5_000).map(|it| sender.send(message(it, 0))),
+    ));
+    sleep(SECOND).await;
+
+    for tenant in ["acme", "globex"] {
+        let began = Instant::now();
+        let sends = (0..1_000).map(|it| sender.send(message(it, 1 + it % 100).tenant(tenant)));
+        try_join_all(sends).await.unwrap();
+        assert!(began.elapsed() < 4 * ROUND_TRIP, "{:?}", began.elapsed());
+    }
+    assert!(!busy.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_overload_only_the_excess_fails() {
+    let small = Queue::healthy().sink_with(Ordering::None, |it| it.queue_max_tenant_entries = 10);
+    let unbatched: Arc<dyn Sink> = Scripted::new(|_| (ROUND_TRIP * 8 / 10, stored()));
+
+    // Each sink stores 100 messages a second, and is offered 125 for 20 seconds.
+    for sink in [Queue::healthy().sink(Ordering::PerKey), small, unbatched] {
+        let sender = Sender::from(sink).timeout(SECOND);
+        let mut sends = JoinSet::new();
+        for number in 0..2_500 {
+            sends.spawn(sender.send(hook(number, "acme")));
+            sleep(SECOND / 125).await;
+        }
+
+        let errors = Vec::from_iter(sends.join_all().await.into_iter().filter_map(Result::err));
+        assert!((300..=500).contains(&errors.len()), "{}", errors.len());
+        for error in errors {
+            assert_eq!(
+                (error.code(), error.outcome()),
+                ("Timeout", Outcome::NotStored)
+            );
+        }
+
+        // With room, a send starts even if it has barely a round trip.
+        let hurried = sender.timeout(ROUND_TRIP * 11 / 10);
+        hurried.send(hook(0, "acme")).await.unwrap();
+    }
+}

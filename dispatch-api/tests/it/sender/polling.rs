@@ -1,0 +1,204 @@
+//! No send depends on another send's future being polled.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dispatch_api::plugin::Ordering;
+use dispatch_api::{Outgoing, Sender, Sink};
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::queue::{Queue, ROUND_TRIP};
+use crate::support::{SECOND, Scripted, busy, hook, stored};
+use crate::wait::HANG_TIMEOUT;
+
+/// More than a tenant has room for.
+const SENDS: u64 = 1_100;
+
+fn plain(number: u64) -> Outgoing {
+    hook(number, "acme").into()
+}
+
+/// Each program starts many sends, and then awaits another one while it does not poll them.
+#[derive(Clone, Copy, Debug)]
+enum Program {
+    Buffered,
+    FuturesUnordered,
+    Select,
+    Timeout,
+    PolledOnce,
+    JoinSet,
+}
+
+async fn run(program: Program, sender: Sender) {
+    let sends = (0..SENDS).map(|number| sender.send(plain(number)));
+    let follow_up = async || sender.send(plain(SENDS)).await.unwrap();
+    let rest = match program {
+        Program::Buffered => {
+            let mut results = stream::iter(sends).buffered(SENDS as usize);
+            results.next().await.unwrap().unwrap();
+            follow_up().await;
+            results.collect().await
+        }
+        Program::FuturesUnordered => {
+            let mut results = FuturesUnordered::from_iter(sends);
+            results.next().await.unwrap().unwrap();
+            follow_up().await;
+            results.collect().await
+        }
+        Program::Select => {
+            let mut all = join_all(sends);
+            tokio::select! {
+                _ = &mut all => panic!("finished within half a round trip"),
+                () = sleep(ROUND_TRIP / 2) => follow_up().await,
+            };
+            all.await
+        }
+        Program::Timeout => {
+            let mut all = join_all(sends);
+            timeout(ROUND_TRIP * 3 / 2, &mut all).await.unwrap_err();
+            follow_up().await;
+            all.await
+        }
+        Program::PolledOnce => {
+            let mut sends = Vec::from_iter(sends.map(Box::pin));
+            assert!(sends.iter_mut().all(|it| it.now_or_never().is_none()));
+            follow_up().await;
+            join_all(sends).await
+        }
+        Program::JoinSet => {
+            let mut tasks = JoinSet::from_iter(sends);
+            tasks.join_next().await.unwrap().unwrap().unwrap();
+            follow_up().await;
+            tasks.join_all().await
+        }
+    };
+    assert!(rest.iter().all(Result::is_ok), "{program:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_finishes_while_earlier_ones_are_not_polled() {
+    use Program::*;
+
+    for program in [
+        Buffered,
+        FuturesUnordered,
+        Select,
+        Timeout,
+        PolledOnce,
+        JoinSet,
+    ] {
+        let fifo = Queue::new(|request| if request == 3 { busy() } else { stored() });
+        let unbatched: Arc<dyn Sink> = Scripted::new(|_| (ROUND_TRIP, stored()));
+        for (sink, round_trips) in [
+            (Queue::healthy().sink(Ordering::None), 2),
+            (fifo.sink(Ordering::PerKey), 113),
+            (unbatched, 138),
+        ] {
+            let limit = ROUND_TRIP * round_trips + SECOND / 2;
+            let ended = timeout(limit, run(program, Sender::from(sink))).await;
+            assert!(ended.is_ok(), "{program:?}, {round_trips} round trips");
+        }
+        fifo.assert_ordered();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn threads_that_await_a_send_for_each_buffered_result_do_not_block_each_other() {
+    let sender = super::sender(&Scripted::new(|_| (Duration::from_millis(1), stored())));
+    let tasks = vec![sender; 4].into_iter().map(|sender| async move {
+        let sends = Vec::from_iter((0..50).map(|number| sender.send(plain(number))));
+        let mut results = stream::iter(sends).buffered(16);
+        while let Some(result) = results.next().await {
+            result.unwrap();
+            sender.send(plain(0)).await.unwrap();
+        }
+    });
+    let ended = timeout(HANG_TIMEOUT, JoinSet::from_iter(tasks).join_all()).await;
+    ended.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sink_sees_the_task_locals_of_every_caller_that_blocks_nobody() {
+    tokio::task_local!(static CALLER: u64);
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let seen_by_sink = Arc::clone(&seen);
+    let sender = super::sender(&Scripted::new(move |call| {
+        if CALLER.try_get() == Ok(call.number) && call.attempt == 2 {
+            seen_by_sink.lock().unwrap().push(call.number);
+        }
+        (SECOND, if call.attempt == 1 { busy() } else { stored() })
+    }));
+    let send = |number| CALLER.scope(number, sender.send(plain(number)));
+
+    // A slow reader neglects its sends, but no other caller is waiting.
+    let mut results = stream::iter(0..20).map(send).buffered(20);
+    while results.next().await.is_some() {
+        sleep(10 * SECOND).await;
+    }
+    assert_eq!(seen.lock().unwrap().len(), 20);
+
+    let mut neglected = Vec::from_iter((20..40).map(send).map(Box::pin));
+    assert!(neglected.iter_mut().all(|it| it.now_or_never().is_none()));
+    try_join_all((40..60).map(send)).await.unwrap();
+    assert_eq!(
+        seen.lock().unwrap()[20..]
+            .iter()
+            .filter(|it| **it >= 40)
+            .count(),
+        20
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_a_neglected_send_ends_its_retries() {
+    let sink = Scripted::new(|call| (SECOND, if call.number == 0 { busy() } else { stored() }));
+    let sender = super::sender(&sink);
+    let mut neglected = Box::pin(sender.send(plain(0)));
+    assert!((&mut neglected).now_or_never().is_none());
+    for number in 1..5 {
+        sender.send(plain(number)).await.unwrap();
+    }
+
+    drop(neglected);
+    let calls = sink.calls().len();
+    sleep(60 * SECOND).await;
+    assert!(calls > 5, "the neglected send was not retried");
+    assert_eq!(sink.calls().len(), calls);
+    assert_eq!(
+        tokio::runtime::Handle::current()
+            .metrics()
+            .num_alive_tasks(),
+        0
+    );
+}
+
+#[test]
+fn a_runtime_that_is_idle_or_has_ended_blocks_no_other() {
+    let runtime = || Builder::new_current_thread().enable_time().build().unwrap();
+    let run = |sink: Arc<dyn Sink>, ends: bool| {
+        let (sender, first) = (Sender::from(sink), runtime());
+        let mut stranded = try_join_all((0..50).map(|number| sender.send(plain(number))));
+        assert!(
+            first
+                .block_on(async { (&mut stranded).now_or_never() })
+                .is_none()
+        );
+        let first = (!ends).then_some(first);
+
+        let other = async { timeout(HANG_TIMEOUT, sender.send(plain(50))).await };
+        runtime().block_on(other).unwrap().unwrap();
+        first.unwrap_or_else(runtime).block_on(stranded).unwrap();
+    };
+
+    std::thread::scope(|scope| {
+        for ends in [false, true] {
+            scope.spawn(move || run(Queue::healthy().sink(Ordering::PerKey), ends));
+            scope.spawn(move || run(Scripted::new(|_| (ROUND_TRIP, stored())), ends));
+        }
+    });
+}
