@@ -9,9 +9,11 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tokio::sync::{Notify, watch};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
@@ -223,15 +225,17 @@ pub(crate) async fn in_place<T>(
     else {
         return delivery.await;
     };
-    tokio::select! {
-        biased;
-        // `unconstrained` keeps Tokio's task budget from skipping this check, so that an abandoned
-        // delivery is never polled.
-        _ = unconstrained(abandoned.changed()) => {
+
+    // A task that has used up its Tokio budget must still make both polls: an abandoned delivery
+    // must not continue, and the first poll fixes a message's position. `select!` would skip them.
+    let abandoned = pin!(unconstrained(abandoned.changed()));
+    let delivery = pin!(holding_for_first_poll(turn.take(), delivery));
+    match select(abandoned, delivery).await {
+        Either::Left(_) => {
             let text = "the delivery stalled while its sink was replaced";
             Err(SinkError::transient(Outcome::Unknown, "Timeout", text))
         }
-        result = holding_for_first_poll(turn.take(), delivery) => result,
+        Either::Right((result, _)) => result,
     }
 }
 

@@ -131,7 +131,8 @@ impl SinkCapacity {
             }
 
             let mut delivery = pin!(deliver());
-            let Some(result) = poll_immediate(delivery.as_mut()).await else {
+            // The first poll fixes the message's position, so Tokio's budget must not cut it short.
+            let Some(result) = poll_immediate(unconstrained(delivery.as_mut())).await else {
                 drop((hold_turn, deferred));
                 let result = timeout_at(time.deadline + MAX_OVERRUN, delivery).await;
                 if let (Some(round_trip), Ok(Ok(_))) = (&self.round_trip, &result) {

@@ -53,7 +53,7 @@ fn profiles(world: &World) -> String {
          [profile keys]\naws_access_key_id = OWN\naws_secret_access_key = {SECRET}\n\
          [profile process]\ncredential_process = echo {SECRET} >&2; exit 3\n\
          [profile web]\nservices = local\nrole_arn = {ROLE}\nweb_identity_token_file = {token}\n\
-         [profile invalid]\nrole_arn = {ROLE}\nsource_profile = invalid\n\
+         [profile invalid]\nrole_arn = {ROLE}\ncredential_source = Nowhere\n\
          [profile sso]\nsso_session = work\nsso_account_id = 1\nsso_role_name = sender\n\
          [sso-session work]\nsso_region = us-east-1\nsso_start_url = {origin}\n\
          [profile refused]\nservices = local\nrole_arn = {ROLE}/refused\nsource_profile = keys\n"
