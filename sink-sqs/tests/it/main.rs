@@ -10,6 +10,8 @@ mod batching;
 mod bench;
 #[path = "../../../sink-testkit/tests/shared/clock.rs"]
 mod clock;
+#[cfg(target_os = "linux")]
+mod comparison;
 mod compat;
 mod consumer;
 mod consuming;
