@@ -34,9 +34,9 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
-sender batch departure drain encoding envelope error message plugin rate_limited_log retry routes sink
+sender batch contention departure drain encoding envelope error message plugin rate_limited_log retry routes sink
 routes drain encoding envelope error field filter message plugin rate_limit retry sink value
-plugin claim departure drain encoding envelope error message rate_limited_log retry sink value
+plugin claim contention departure drain encoding envelope error message rate_limited_log retry sink value
 consume error message plugin rate_limit rate_limited_log retry sink stop
 batch adaptive departure drain error runtime sink
 sink drain encoding envelope error message
@@ -46,6 +46,7 @@ envelope encoding
 filter field message plugin value
 field envelope message
 adaptive -
+contention -
 value -
 departure error
 retry error

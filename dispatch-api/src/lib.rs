@@ -70,6 +70,7 @@ pub mod batch;
 pub mod claim;
 mod compat;
 pub mod consume;
+mod contention;
 mod departure;
 pub mod dispatch;
 mod drain;

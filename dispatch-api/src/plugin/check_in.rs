@@ -86,8 +86,16 @@ impl CheckIn {
         }
         let guarantees = sink.guarantees();
         let deadline = ctx.deadline_within(guarantees.timeout.unwrap_or(DEFAULT_TIMEOUT))?;
-        let turn = (guarantees.ordering == Ordering::PerKey)
-            .then(|| self.turns.join(sink.ordering_key(envelope, ctx), deadline));
+        let turn = (guarantees.ordering == Ordering::PerKey).then(|| {
+            self.turns.join(
+                sink.ordering_key(envelope, ctx),
+                deadline,
+                ctx.departure.clone(),
+            )
+        });
+        // A sender's later deliveries must be recalled before the turn passes to them.
+        let failed = |error: &SinkError| ctx.departure.iter().for_each(|it| it.failed(error));
+
         let prepared = timeout_at(deadline, async {
             let claim = match ctx.claim() {
                 Some(_) => None,
@@ -98,7 +106,10 @@ impl CheckIn {
             }
             Ok::<_, SinkError>(claim)
         });
-        let claim = prepared.await.map_err(|_| timed_out())??;
+        let claim = prepared
+            .await
+            .unwrap_or_else(|_| Err(timed_out()))
+            .inspect_err(failed)?;
         let mut ctx = ctx.clone();
         ctx.is_checked_in = true;
         if let Some(claim) = claim {
@@ -122,7 +133,8 @@ impl CheckIn {
             Some(claim) => claim.clone(),
             None => timeout_at(deadline, self.store.check_in(envelope))
                 .await
-                .map_err(|_| timed_out())??,
+                .unwrap_or_else(|_| Err(timed_out()))
+                .inspect_err(failed)?,
         };
         // The turn expires at the deadline. After that, later deliveries of the key may have been
         // sent, so a resend would be out of order.

@@ -26,7 +26,8 @@ pub trait Interceptor: Send + Sync + 'static {
     /// Handles one delivery, usually by passing it to `inner`.
     ///
     /// A sink orders deliveries by their first poll. To preserve its order, await nothing before
-    /// `inner.deliver`.
+    /// `inner.deliver`. Return an error with the code `Recalled` as it is: the message was not
+    /// sent, and the caller delivers it again after an earlier one.
     ///
     /// An envelope's id also identifies its body in the claim check and in deduplication, so an
     /// envelope with another body needs a new id.

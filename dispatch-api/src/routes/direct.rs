@@ -27,7 +27,8 @@ impl TenantRoutes {
     ///
     /// [`DeliveryOptions`](super::DeliveryOptions) do not apply here; they need a
     /// [`Dispatcher`](crate::dispatch::Dispatcher). If the future is dropped, the outcomes of its
-    /// deliveries are unknown.
+    /// deliveries are unknown. Keep polling it: during a swap or an upload to the claim check, it
+    /// can hold back its ordering key for up to twice the sink's timeout.
     ///
     /// # Errors
     ///
@@ -131,6 +132,13 @@ impl TenantRoutes {
         delivering
             .await
             .inspect_err(|error| sink.note_if_closed(error))
+    }
+
+    /// Whether the sink is on the hook's route, whatever its filter selects.
+    pub(crate) fn is_on_route(&self, sink: &NamedSink, hook: &Envelope) -> bool {
+        let is_same = |it: &NamedSink| Arc::ptr_eq(&it.slot.sink, &sink.slot.sink);
+        let selection = self.take(hook.source_id(), hook.tenant_id(), is_same);
+        selection.is_some_and(|it| !it.sinks.is_empty())
     }
 
     /// Applies the filters and holds the selected sinks, both on the same version of the routes.

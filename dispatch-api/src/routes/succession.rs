@@ -133,7 +133,7 @@ impl Ticket<'_> {
     async fn wait<'a>(&'a self, line: &'a Line) -> Result<Place<'a>, SinkError> {
         let began = Instant::now();
         let deadline = began + self.timeout * 2;
-        let turn = line.waiting.join(None, deadline);
+        let turn = line.waiting.join(None, deadline, None);
         let _ = timeout_at(deadline, turn.wait()).await;
         // The turn expires at the deadline and then no longer holds back later deliveries, so this
         // delivery must not start after the deadline.

@@ -13,11 +13,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::lock;
 use crate::batch::{Answer, BatchSettings};
+use crate::contention::contended;
 use crate::departure::{Departure, Gate, RoundTrip, TimeLimit, timed_out};
+use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
 use crate::message::context::DeliveryContext;
+use crate::plugin::check_in::DEFAULT_TIMEOUT;
 use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
+use crate::routes::NamedSink;
 use crate::sink::{ConcurrencyLimit, Ordering, Sink};
 
 /// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
@@ -29,16 +33,25 @@ const MIN_DEFERRAL: Duration = Duration::from_millis(10);
 /// deliveries whose sink misses the deadline, or that still wait for a replaced sink.
 const MAX_OVERRUN: Duration = Duration::from_millis(100);
 
-/// A message's ordering key at a sink. It is `None` if the sink keeps no order, or has only one.
-pub(super) type Group = Option<Arc<str>>;
+/// The messages that a sink keeps in order. At a sink that keeps no order, it is the default.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Group {
+    /// Distinguishes the equal keys of different queues.
+    scope: Option<Fingerprint>,
+    pub(super) key: Option<Arc<str>>,
+}
 
 pub(super) struct SinkCapacity {
     pub(super) sink: Arc<dyn Sink>,
+    /// `None` for a sender without routes.
+    pub(super) named: Option<NamedSink>,
     pub(super) keeps_order: bool,
+    scope: Option<Fingerprint>,
     /// The maximum number of one tenant's sends in progress.
     pub(super) per_tenant: usize,
     /// The maximum number of one group's deliveries at the sink.
     pub(super) window: Option<usize>,
+    timeout: Duration,
     deliveries: Semaphore,
     /// `None` if the sink has a queue, which rejects late deliveries itself.
     round_trip: Option<Mutex<RoundTrip>>,
@@ -48,10 +61,9 @@ pub(super) struct SinkCapacity {
 }
 
 impl SinkCapacity {
-    /// Reads the limits of `sink`. The argument `concurrency` is the value of the sink's
-    /// `concurrency` option.
-    pub(super) fn new(sink: Arc<dyn Sink>, concurrency: Option<NonZeroUsize>) -> Self {
+    pub(super) fn new(sink: Arc<dyn Sink>, named: Option<NamedSink>) -> Self {
         let (guarantees, defaults) = (sink.guarantees(), BatchSettings::default());
+        let concurrency = named.as_ref().and_then(|it| it.options().concurrency);
         let concurrency = concurrency.filter(|_| !guarantees.batches);
         let limit = match (
             concurrency.or(guarantees.default_concurrency),
@@ -70,9 +82,12 @@ impl SinkCapacity {
         let window = guarantees.max_queued_per_key.filter(|_| keeps_order);
         Self {
             sink,
+            named,
             keeps_order,
+            scope: guarantees.dedup_scope,
             per_tenant: per_tenant.map_or(defaults.queue_max_tenant_entries, NonZeroUsize::get),
             window: window.map(NonZeroUsize::get),
+            timeout: guarantees.timeout.unwrap_or(DEFAULT_TIMEOUT),
             deliveries: Semaphore::new(limit.min(Semaphore::MAX_PERMITS)),
             round_trip: (!has_queue).then(Mutex::default),
             deferred: Semaphore::new(1),
@@ -82,11 +97,14 @@ impl SinkCapacity {
 
     pub(super) fn group_of(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Group {
         if !self.keeps_order {
-            return None;
+            return Group::default();
         }
         // If the sink panics here, it will panic again during the delivery, which reports it.
         let key = catch_unwind(AssertUnwindSafe(|| self.sink.ordering_key(envelope, ctx)));
-        key.ok()?.map(Arc::from)
+        Group {
+            scope: self.scope,
+            key: key.unwrap_or_default().map(Arc::from),
+        }
     }
 
     /// Returns the means to follow a delivery through the sink's queue, if it has one.
@@ -135,7 +153,10 @@ impl SinkCapacity {
             let Some(result) = poll_immediate(unconstrained(delivery.as_mut())).await else {
                 drop((hold_turn, deferred));
                 let result = timeout_at(time.deadline + MAX_OVERRUN, delivery).await;
-                if let (Some(round_trip), Ok(Ok(_))) = (&self.round_trip, &result) {
+                // A success that took longer than the sink allows has been waiting for its caller.
+                if let (Some(round_trip), Ok(Ok(_))) = (&self.round_trip, &result)
+                    && started.elapsed() <= self.timeout
+                {
                     lock(round_trip).record(started, Instant::now());
                 }
                 self.finished.notify_one();
@@ -179,7 +200,7 @@ async fn acquire(
     semaphore: &Semaphore,
     deadline: Instant,
 ) -> Result<SemaphorePermit<'_>, SinkError> {
-    match timeout_at(deadline, unconstrained(semaphore.acquire())).await {
+    match timeout_at(deadline, contended(unconstrained(semaphore.acquire()))).await {
         Ok(Ok(permit)) if Instant::now() < deadline => Ok(permit),
         _ => Err(timed_out()),
     }

@@ -168,7 +168,7 @@ impl Sender {
     /// sends are not affected.
     ///
     /// A future that is neither polled nor dropped, as in a `buffered` stream, keeps its place. If
-    /// other sends are waiting, it continues on a background task after about 200 ms. There the
+    /// other sends have to wait, it continues on a background task after about 200 ms. There the
     /// sink sees the caller's span, but not its task-locals. If the future's runtime has been idle
     /// for two seconds, the send loses its place instead, and is retried when it is polled again.
     pub fn send<M: Into<Outgoing>>(
@@ -232,7 +232,7 @@ impl Shared {
         let tenant = sending.envelope.tenant_id().unwrap_or_default();
         let create = || Ok::<_, Infallible>(Tenant::default());
         let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
-        let group_at = |sink: &SinkCapacity| sink.group_of(&sending.envelope, &sending.ctx);
+        let group_at = |sink: &SinkCapacity| self.target.former_group(sink, sending);
         let (place, turn) = tenant.join(&selected.destinations, group_at);
 
         // A send that waits holds no sink, so that a swap does not wait for it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use super::capacity::SinkCapacity;
+use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
 use crate::departure::{Departure, Gate, TimeLimit};
 use crate::envelope::Envelope;
@@ -70,12 +70,20 @@ impl Target {
         }
     }
 
+    /// Returns the message's group at `sink`, if a swap has removed that sink from its route.
+    pub(super) fn former_group(&self, sink: &SinkCapacity, sending: &Sending) -> Option<Group> {
+        let Self::Routes { routes, .. } = self else {
+            return None;
+        };
+        let is_routed = routes.is_on_route(sink.named.as_ref()?, &sending.envelope);
+        (!is_routed).then(|| sink.group_of(&sending.envelope, &sending.ctx))
+    }
+
     /// Whether a later attempt can succeed soon enough for a caller who waits.
     pub(super) fn can_retry(&self, error: &SinkError) -> bool {
         match error.code() {
-            "NoCredentials" | "InvalidCredentials" | "SinkPanicked" => false,
             "SinkClosed" => matches!(self, Self::Routes { .. }),
-            _ => !error.is_lasting(),
+            _ => !lasts(error),
         }
     }
 
@@ -104,6 +112,14 @@ impl Selected<'_> {
             }
         }
     }
+}
+
+fn lasts(error: &SinkError) -> bool {
+    error.is_lasting()
+        || matches!(
+            error.code(),
+            "NoCredentials" | "InvalidCredentials" | "SinkPanicked"
+        )
 }
 
 fn destination(
@@ -217,17 +233,25 @@ fn is_recall(error: &SinkError, departure: Option<&Departure>) -> bool {
 fn capacity_of(sink: &SinkGuard, capacities: &Pool) -> Arc<SinkCapacity> {
     // The key is the memory address of the sink. The capacity keeps the sink alive, so no other
     // sink can reuse the address meanwhile.
-    let (instance, concurrency) = (sink.instance(), sink.options().concurrency);
+    let (instance, named) = (sink.instance(), || Some(sink.named.clone()));
     let key = format!("{:p}", Arc::as_ptr(instance).cast::<()>());
-    let create = || Ok::<_, Infallible>(SinkCapacity::new(Arc::clone(instance), concurrency));
+    let create = || Ok::<_, Infallible>(SinkCapacity::new(Arc::clone(instance), named()));
     let Ok(capacity) = capacities.get_or_try_create(&key, create);
     capacity
 }
 
 /// Returns the error that decides whether the send is retried.
 fn as_one_error(failed: &DeliverError, envelope: &Envelope) -> SinkError {
+    let class = failed.class();
+    let rank = |it: &SinkError| {
+        (
+            !(lasts(it) && it.class().is_retryable()),
+            it.class() != class,
+            it.code() == "Recalled",
+        )
+    };
     if let DeliverError::Failed { receipts, errors } = failed
-        && let Some((sink, error)) = errors.iter().find(|(_, it)| it.class() == failed.class())
+        && let Some((sink, error)) = errors.iter().min_by_key(|(_, it)| rank(it))
     {
         let is_unknown = |error: &SinkError| error.outcome() == Outcome::Unknown;
         let error = error.clone().at_sink(sink);

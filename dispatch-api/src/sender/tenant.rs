@@ -19,6 +19,7 @@ use foldhash::HashMap;
 
 use super::capacity::{Group, SinkCapacity};
 use super::lock;
+use crate::contention::contended;
 use crate::departure::Gate;
 
 /// A group's turn gives it room for this fraction of its window, which is about one batch.
@@ -84,6 +85,7 @@ struct Lane {
 /// A sink that has chosen the lanes of unfinished sends.
 struct Grouping {
     sink: Arc<SinkCapacity>,
+    /// The version of the routes that selected it first.
     serial: u64,
 }
 
@@ -102,11 +104,11 @@ pub(super) struct Turn<'a> {
 
 impl Tenant {
     /// Gives a new send its place, and its turn if it need not wait. `group_at` returns the
-    /// message's group at a sink that is not among the destinations.
+    /// message's group at a sink that has left its route, and `None` for any other sink.
     pub(super) fn join(
         &self,
         destinations: &Destinations,
-        group_at: impl Fn(&SinkCapacity) -> Group,
+        group_at: impl Fn(&SinkCapacity) -> Option<Group>,
     ) -> (Place<'_>, Option<Turn<'_>>) {
         let mut state = lock(&self.0);
         let number = state.add(destinations, group_at);
@@ -129,7 +131,7 @@ impl Tenant {
 impl<'a> Place<'a> {
     /// Waits until the send may start an attempt.
     pub(super) async fn turn(&self) -> Turn<'a> {
-        poll_fn(|cx| {
+        let turn = poll_fn(|cx| {
             let mut state = lock(&self.tenant.0);
             state.hold(self.number);
             state.entry(self.number).waker = None;
@@ -138,8 +140,8 @@ impl<'a> Place<'a> {
             }
             state.entry(self.number).waker = Some(cx.waker().clone());
             Poll::Pending
-        })
-        .await
+        });
+        contended(turn).await
     }
 
     /// Ends an attempt that will be repeated. If a gate has closed, the send keeps its position
@@ -187,7 +189,7 @@ impl Turn<'_> {
         let mut state = lock(&self.tenant.0);
         state.raise_limit(destinations);
         state.for_lanes(self.number, |group, lane| {
-            let of_lane = sinks().filter(|it| it.group == *group);
+            let of_lane = sinks().filter(|it| it.group.key == group.key);
             lane.window = of_lane.filter_map(|it| it.capacity.window).min();
             if lane.active == 1 {
                 lane.serial = destinations.serial;
@@ -224,23 +226,28 @@ impl Drop for Turn<'_> {
 }
 
 impl State {
-    fn add(&mut self, to: &Destinations, group_at: impl Fn(&SinkCapacity) -> Group) -> u64 {
+    fn add(&mut self, to: &Destinations, group_at: impl Fn(&SinkCapacity) -> Option<Group>) -> u64 {
         // The single lane of a sink without order would make the groups wait for each other.
         let keeps_order = to.sinks.iter().any(|it| it.capacity.keeps_order);
         let own = (to.sinks.iter()).filter(|it| it.capacity.keeps_order == keeps_order);
-        let mut lanes: Vec<_> = own.clone().map(|it| it.group.clone()).collect();
+        let mut lanes = Vec::with_capacity(1);
+        let mut add_lane = |group| {
+            if !lanes.contains(&group) {
+                lanes.push(group);
+            }
+        };
+        own.clone().for_each(|it| add_lane(it.group.clone()));
         let groupings = own.map(|it| self.grouping(&it.capacity, to.serial));
         let groupings = groupings.collect();
 
         // A swap can change the groups, and the sends from before it still wait in their old lanes.
         for former in self.groupings.iter().filter_map(Weak::upgrade) {
-            let is_former = |it: &Destination| Arc::ptr_eq(&it.capacity, &former.sink);
-            if former.serial < to.serial && !to.sinks.iter().any(is_former) {
-                lanes.push(group_at(&former.sink));
+            if former.serial < to.serial
+                && let Some(group) = group_at(&former.sink)
+            {
+                add_lane(group);
             }
         }
-        lanes.sort_unstable();
-        lanes.dedup();
 
         for group in &lanes {
             let new = || Lane {
@@ -263,8 +270,8 @@ impl State {
     }
 
     fn grouping(&mut self, sink: &Arc<SinkCapacity>, serial: u64) -> Arc<Grouping> {
-        let mut known = self.groupings.iter().rev().filter_map(Weak::upgrade);
-        if let Some(found) = known.find(|it| it.serial == serial && Arc::ptr_eq(&it.sink, sink)) {
+        let mut known = self.groupings.iter().filter_map(Weak::upgrade);
+        if let Some(found) = known.find(|it| Arc::ptr_eq(&it.sink, sink)) {
             return found;
         }
 

@@ -9,16 +9,17 @@
 //! 1. If a send was woken a tick ago and has not been polled since, the task *probes* all sends,
 //!    by waking their callers.
 //! 2. A send whose caller does not poll it after the probe is *neglected*.
-//! 3. If a caller responds to this probe and to a second one, and is then still waiting, each
-//!    neglected send gets a task of its own, its *stand-in*, until its caller polls it again.
-//!    Otherwise the neglected sends block nobody, and are left alone.
+//! 3. If a send is *blocked*, waiting for a turn or a permit, and its caller responds to this probe
+//!    and a second one, each neglected send gets a task of its own. This *stand-in* polls it until
+//!    its caller does again. The same happens if a blocked send has given up. Otherwise the
+//!    neglected sends are in nobody's way, and are left alone.
 //!
 //! No task can run on a runtime that is idle or has shut down. The sends of such a runtime are
 //! *evicted* instead: they are cancelled, and start again when their callers return.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -31,6 +32,7 @@ use tracing::{Instrument as _, Span};
 
 use super::lock;
 use crate::batch::Answer;
+use crate::contention::is_blocked;
 
 /// A neglected send blocks others for five or six ticks. With a shorter tick, a caller that is
 /// merely busy would be mistaken for one that has stopped polling.
@@ -53,6 +55,8 @@ struct State {
     runtimes: Vec<Runtime>,
     /// No send has a poll outstanding, so a tick need not look at each one.
     is_quiet: bool,
+    /// A blocked send has timed out or was dropped, perhaps too soon to respond to the probes.
+    has_given_up: bool,
 }
 
 /// A runtime that has a watching task.
@@ -83,6 +87,7 @@ struct Job {
     number: u64,
     watchdog: Arc<Watchdog>,
     stage: Mutex<Stage>,
+    is_blocked: AtomicBool,
 }
 
 enum Stage {
@@ -108,6 +113,7 @@ impl Watchdog {
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
             watchdog: Arc::clone(self),
             stage: Mutex::new(Stage::Running(send)),
+            is_blocked: AtomicBool::new(false),
         });
         self.add(&job, began);
         let _cancel = CancelOnDrop(&job);
@@ -176,7 +182,10 @@ impl Job {
             && self.watchdog.record_poll(self.number, poller, waker)
         {
             let waker = Waker::from(Arc::clone(self));
-            if let Poll::Ready(answer) = send.as_mut().poll(&mut Context::from_waker(&waker)) {
+            let mut polled = Poll::Pending;
+            let poll = || polled = send.as_mut().poll(&mut Context::from_waker(&waker));
+            self.is_blocked.store(is_blocked(poll), Ordering::Relaxed);
+            if let Poll::Ready(answer) = polled {
                 self.end(stage, Some(answer));
             }
         }
@@ -186,7 +195,10 @@ impl Job {
     /// The caller needs no wakeup, because it has not yet responded to the probe.
     fn end(&self, stage: &mut Stage, answer: Option<Answer>) {
         if matches!(stage, Stage::Running(_)) {
-            let _watched = lock(&self.watchdog.state).sends.remove(&self.number);
+            let mut state = lock(&self.watchdog.state);
+            let watched = state.sends.remove(&self.number);
+            state.has_given_up |= watched.as_ref().is_some_and(Watched::blocks_its_caller);
+            drop(state);
             *stage = Stage::Ended(answer);
         }
     }
@@ -234,6 +246,10 @@ impl Drop for StandIn {
 }
 
 impl Watched {
+    fn blocks_its_caller(&self) -> bool {
+        self.stand_in.is_none() && self.job.is_blocked.load(Ordering::Relaxed)
+    }
+
     fn has_ignored(&self, probed_at: Instant) -> bool {
         self.unpolled_since.is_some_and(|since| since <= probed_at)
     }
@@ -279,29 +295,30 @@ impl Watcher {
         true
     }
 
-    /// Whether one send may be neglected while another is waiting.
+    /// Whether one send may be neglected while another is blocked.
     fn needs_probe(&self) -> bool {
-        let State {
-            sends,
-            runtimes,
-            is_quiet,
-        } = &mut *lock(&self.watchdog.state);
-        if std::mem::replace(is_quiet, true) && runtimes.len() == 1 {
+        let state = &mut *lock(&self.watchdog.state);
+        if std::mem::replace(&mut state.is_quiet, true) && state.runtimes.len() == 1 {
+            state.has_given_up = false;
             return false;
         }
 
-        let (now, mut overdue) = (Instant::now(), 0);
-        for send in sends.values_mut() {
-            *is_quiet &= send.waker.is_some();
+        let now = Instant::now();
+        let (mut has_overdue, mut has_blocked) = (false, state.has_given_up);
+        for send in state.sends.values_mut() {
+            state.is_quiet &= send.waker.is_some();
             let is_overdue = match send.waker {
                 None => now - *send.unpolled_since.get_or_insert(now) >= TICK,
                 Some(_) if Some(send.runtime) == self.runtime => false,
                 // An idle runtime wakes nothing, because it drives neither timers nor sockets.
-                Some(_) => running(runtimes, send.runtime, now).is_none(),
+                Some(_) => running(&state.runtimes, send.runtime, now).is_none(),
             };
-            overdue += usize::from(is_overdue);
+            has_overdue |= is_overdue;
+            has_blocked = has_blocked || (!is_overdue && send.blocks_its_caller());
         }
-        (1..sends.len()).contains(&overdue)
+
+        state.has_given_up &= has_overdue;
+        has_overdue && has_blocked
     }
 
     /// Wakes all callers, and waits for their responses. Returns the time of the probe if any send
@@ -335,17 +352,19 @@ impl Watcher {
         sends.filter(|send| send.has_ignored(probed_at)).count()
     }
 
-    /// Takes over the neglected sends, if a caller has been waiting since the first probe.
+    /// Takes over the neglected sends, if they are in the way of another.
     fn unblock(&self, probed_at: Instant, probed_again_at: Instant) {
         let mut state = lock(&self.watchdog.state);
+        let has_given_up = std::mem::take(&mut state.has_given_up);
         let State {
             sends, runtimes, ..
         } = &mut *state;
-        let is_awaited = |it: &&Watched| it.stand_in.is_none() && !it.has_ignored(probed_again_at);
-        let oldest = sends.values().filter(is_awaited).map(|it| it.began).min();
-        let Some(waiting_since) = oldest.filter(|began| *began <= probed_at) else {
-            return;
+        let is_waiting = |it: &Watched| {
+            it.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
         };
+        if !has_given_up && !sends.values().any(is_waiting) {
+            return;
+        }
 
         let (now, mut stranded) = (Instant::now(), Vec::new());
         for send in sends.values_mut().filter(|it| it.has_ignored(probed_at)) {
@@ -358,12 +377,9 @@ impl Watcher {
         }
         drop(state);
 
-        // An eviction can cause a duplicate, so an ordinary round trip is no reason for one.
-        if now - waiting_since >= IDLE_TIMEOUT {
-            // The newest go first, so that none of them is sent without its predecessors.
-            for job in stranded.iter().rev() {
-                self.evict(job, probed_at);
-            }
+        // The newest go first, so that none of them is sent without its predecessors.
+        for job in stranded.iter().rev() {
+            self.evict(job, probed_at);
         }
     }
 

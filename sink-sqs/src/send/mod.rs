@@ -10,7 +10,7 @@ pub(crate) mod revocation;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +43,17 @@ const APPLICATION_LINGER_MS: u64 = 1;
 /// Its initial limit on requests in flight, which carries a tenant's 1,024 sends in one round trip.
 const APPLICATION_REQUESTS: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
 
+/// With this many requests in flight, it sends only full batches to a FIFO queue, whose quota
+/// counts requests.
+const APPLICATION_PARTIAL_REQUESTS: usize = 8;
+
+/// Its backoff after a throttle stops growing at this attempt, just below a sender's own maximum.
+const APPLICATION_BACKOFF_STEPS: NonZeroU32 = NonZeroU32::new(4).expect("4 is not zero");
+
 /// A sender keeps this many batches of one FIFO group at the sink.
 const BATCHES_PER_GROUP: usize = 4;
 
-/// Selects the defaults of the `batch_*` options.
+/// Selects a sink's defaults.
 #[derive(Clone, Copy, PartialEq)]
 enum Purpose {
     Webhooks,
@@ -129,6 +136,7 @@ pub struct SqsSink {
     batcher: Option<Arc<SharedBatcher>>,
     /// Whether a message that finds the batcher idle skips the linger time.
     is_eager: bool,
+    purpose: Purpose,
     services: HostServices,
     sender: Arc<QueueSender>,
     core: SinkCore,
@@ -230,6 +238,8 @@ impl SqsSink {
                 services.adaptive_concurrency() && options.batch_max_inflight.is_none();
             if purpose == Purpose::Application && batch.adaptive_inflight {
                 batch.max_inflight = APPLICATION_REQUESTS;
+                batch.max_inflight_partial = NonZeroUsize::new(APPLICATION_PARTIAL_REQUESTS)
+                    .filter(|_| config.queue.is_fifo());
             }
             if is_eager {
                 batch.linger = Duration::from_millis(APPLICATION_LINGER_MS);
@@ -248,6 +258,7 @@ impl SqsSink {
             dedup_scope: Fingerprint::of(queue.map(str::as_bytes)),
             batcher: batcher.map(Arc::new),
             is_eager,
+            purpose,
             sending,
             sender: Arc::new(QueueSender::new(&config.queue, services)),
             options: compat::resolved(options, &config),
@@ -329,8 +340,12 @@ impl SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<(EncodedMessage, Option<String>), SinkError> {
+        let attempt = match self.purpose {
+            Purpose::Webhooks => ctx.attempt_number(),
+            Purpose::Application => ctx.attempt_number().min(APPLICATION_BACKOFF_STEPS),
+        };
         with_fields(&self.config, envelope, ctx, |fields| {
-            let message = EncodedMessage::new(&fields, ctx.attempt_number(), &self.sending);
+            let message = EncodedMessage::new(&fields, attempt, &self.sending);
             // On a standard queue, a message group affects fairness but not order.
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());
             (message, ordering_key)

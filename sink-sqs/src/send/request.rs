@@ -1,5 +1,6 @@
 //! The requests that send messages: `SendMessage` and `SendMessageBatch`.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use dispatch_api::batch::{Answer, BatchSender, Flush};
@@ -78,29 +79,6 @@ impl QueueSender {
         self.send_single(message, Instant::now() + remaining).await
     }
 
-    /// Sends `messages` in one request or, if that is too large, in halves. Appends their results.
-    async fn send_splitting(&self, messages: &[EncodedMessage], answers: &mut Vec<Answer>) {
-        let total = answers.len() + messages.len();
-        let is_retryable = |it: &Answer| it.as_ref().is_err_and(|it| it.class().is_retryable());
-
-        let mut parts = vec![messages];
-        while let Some(part) = parts.pop() {
-            let Some(answered) = self.send_once(part).await else {
-                let (first, second) = part.split_at(part.len() / 2);
-                parts.extend([second, first]);
-                continue;
-            };
-
-            // The remaining parts would overtake the retry of a failed request, so they fail too.
-            if self.is_fifo && answered.iter().all(is_retryable) {
-                let failure = answered.last().cloned();
-                answers.extend(answered);
-                return answers.extend(failure.into_iter().cycle().take(total - answers.len()));
-            }
-            answers.extend(answered);
-        }
-    }
-
     /// Sends `messages` in one request. Returns `None` if the destination rejects the request as
     /// too large and it can be split.
     async fn send_once(&self, messages: &[EncodedMessage]) -> Option<Vec<Answer>> {
@@ -165,11 +143,39 @@ impl BatchSender for QueueSender {
             return vec![sending.instrument(Span::clone(caller)).await];
         }
         self.telemetry.batch_left(messages.len(), flush);
-        let mut answers = Vec::with_capacity(messages.len());
+        let mut answers = Vec::<Answer>::with_capacity(messages.len());
         // A batch needs several requests if its sinks differ in endpoint or timeout. Send them
         // sequentially, because a message group may span requests.
-        for part in messages.chunk_by(|one, next| one.sink.can_share_request(&next.sink)) {
-            self.send_splitting(part, &mut answers).await;
+        let mut waiting: VecDeque<_> = messages
+            .chunk_by(|one, next| one.sink.can_share_request(&next.sink))
+            .collect();
+
+        let is_retryable = |it: &Answer| it.as_ref().is_err_and(|it| it.class().is_retryable());
+        // The index of the first message of each FIFO request that has failed as a whole.
+        let mut failed = Vec::<usize>::new();
+        while let Some(part) = waiting.pop_front() {
+            // The later messages of its sink would overtake its retry, so they fail with it.
+            let is_same_sink =
+                |index: &&usize| messages[**index].sink.can_share_request(&part[0].sink);
+            if let Some(&index) = failed.iter().find(is_same_sink) {
+                answers.extend(vec![answers[index].clone(); part.len()]);
+                continue;
+            }
+
+            match self.send_once(part).await {
+                Some(answered) => {
+                    if self.is_fifo && answered.iter().all(is_retryable) {
+                        failed.push(answers.len());
+                    }
+                    answers.extend(answered);
+                }
+                None => {
+                    // Send both halves before the remaining parts, to preserve the order.
+                    let (first, second) = part.split_at(part.len() / 2);
+                    waiting.push_front(second);
+                    waiting.push_front(first);
+                }
+            }
         }
         answers
     }

@@ -9,7 +9,7 @@ use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{BuiltSink, HostServices};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
-use dispatch_api::{Envelope, ErrorClass, Outgoing, Sender, SinkError};
+use dispatch_api::{Envelope, ErrorClass, Outcome, Outgoing, Sender, SinkError};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
@@ -85,9 +85,10 @@ async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
     }
 }
 
-/// `SINK_SQS_BURST_MESSAGES` sets the number of sends.
+/// `SINK_SQS_BURST_MESSAGES` sets the number of sends. The number of requests depends on the
+/// speed of the machine, so only the comparison, on its paused clock, bounds it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_keep_their_order_and_their_batches_through_failed_requests_and_a_swap() {
+async fn groups_keep_their_order_through_failed_requests_and_a_swap() {
     const GROUPS: usize = 100;
     let count: usize = std::env::var("SINK_SQS_BURST_MESSAGES")
         .map_or(sized(4_000, 10_000), |it| it.parse().unwrap());
@@ -125,7 +126,6 @@ async fn groups_keep_their_order_and_their_batches_through_failed_requests_and_a
     assert_eq!(stored.len(), count);
     let requests = server.requests_of(Operation::SendMessageBatch).len();
     println!("{count} messages in {requests} requests");
-    assert!(requests <= count / 8, "{requests} requests");
 }
 
 #[tokio::test]
@@ -161,13 +161,16 @@ async fn an_idle_sink_sends_what_starts_together_without_a_timer() {
 }
 
 #[tokio::test]
-async fn sends_that_wait_behind_an_upload_keep_their_order_in_a_small_queue() {
+async fn sends_that_wait_behind_a_failing_upload_keep_their_order_in_a_small_queue() {
     #[derive(Debug, Default)]
-    struct Slow(MemoryClaimCheck);
+    struct Slow(MemoryClaimCheck, AtomicUsize);
     #[async_trait::async_trait]
     impl ClaimCheck for Slow {
         async fn check_in(&self, hook: &Envelope) -> Result<ClaimRef, SinkError> {
             tokio::time::sleep(Duration::from_millis(20)).await;
+            if self.1.fetch_add(1, Relaxed) == 0 {
+                return Err(SinkError::transient(Outcome::NotStored, "Busy", ""));
+            }
             self.0.check_in(hook).await
         }
         async fn fetch(&self, claim: &ClaimRef) -> Result<bytes::Bytes, ClaimError> {

@@ -10,6 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use crate::contention::contended;
+use crate::departure::Departure;
+
 type Lines = HashMap<Option<String>, VecDeque<Arc<Waiter>>>;
 
 /// A fair lock for each ordering key. A turn expires at its deadline, so that a delivery on an idle
@@ -20,6 +23,7 @@ pub(crate) struct Turns(Mutex<Lines>);
 struct Waiter {
     deadline: Instant,
     is_next: Notify,
+    departure: Option<Departure>,
 }
 
 /// One delivery's place in the line of its key. Dropping the turn leaves the line.
@@ -30,9 +34,18 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Turns {
-    pub(crate) fn join(&self, key: Option<String>, deadline: Instant) -> Turn<'_> {
+    pub(crate) fn join(
+        &self,
+        key: Option<String>,
+        deadline: Instant,
+        departure: Option<Departure>,
+    ) -> Turn<'_> {
         let is_next = Notify::new();
-        let waiter = Arc::new(Waiter { deadline, is_next });
+        let waiter = Arc::new(Waiter {
+            deadline,
+            is_next,
+            departure,
+        });
         let mut lines = self.lines();
         let line = lines.entry(key.clone()).or_default();
         line.push_back(Arc::clone(&waiter));
@@ -67,7 +80,10 @@ impl Turn<'_> {
             let first = self.turns.lines().get(&self.key).and_then(first_unexpired);
             match first {
                 Some(first) if Arc::ptr_eq(&first, &self.waiter) => return,
-                Some(first) => _ = timeout_at(first.deadline, self.waiter.is_next.notified()).await,
+                Some(first) => {
+                    let is_next = contended(self.waiter.is_next.notified());
+                    let _ = timeout_at(first.deadline, is_next).await;
+                }
                 None => std::future::pending().await,
             }
         }
@@ -92,7 +108,14 @@ impl Drop for Turn<'_> {
 
 fn first_unexpired(line: &VecDeque<Arc<Waiter>>) -> Option<Arc<Waiter>> {
     let now = Instant::now();
-    line.iter().find(|it| now < it.deadline).cloned()
+    for waiter in line {
+        if now < waiter.deadline {
+            return Some(Arc::clone(waiter));
+        }
+        // A sender will retry the expired delivery, so its later ones must not pass it.
+        waiter.departure.iter().for_each(Departure::recall_queued);
+    }
+    None
 }
 
 #[cfg(test)]
@@ -107,7 +130,11 @@ mod tests {
     async fn a_place_blocks_only_its_key_and_only_until_its_deadline() {
         let (turns, start) = (Turns::default(), Instant::now());
         let join = |key: &str, seconds| {
-            turns.join(Some(key.to_owned()), start + Duration::from_secs(seconds))
+            turns.join(
+                Some(key.to_owned()),
+                start + Duration::from_secs(seconds),
+                None,
+            )
         };
         let [stuck, second, third, other] =
             [join("a", 5), join("a", 9), join("a", 9), join("b", 9)];

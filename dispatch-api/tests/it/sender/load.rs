@@ -78,3 +78,16 @@ async fn under_overload_only_the_excess_fails() {
         hurried.send(hook(0, "acme")).await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_groups_take_turns_in_nearly_full_batches_although_requests_fail() {
+    let queue = Queue::new(|request| if request % 50 == 0 { lost() } else { stored() });
+    let sender = Sender::from(queue.sink(Ordering::PerKey));
+    try_join_all((0..6_000).map(|it| sender.send(message(it, it % 100))))
+        .await
+        .unwrap();
+
+    queue.assert_ordered();
+    let requests = queue.log().requests;
+    assert!(requests <= 640, "{requests} requests");
+}

@@ -255,3 +255,15 @@ async fn tenants_of_one_queue_do_not_share_deduplication_ids() {
     let empty = sender.send(Outgoing::text("x").tenant("a").deduplication_id(""));
     assert_eq!(empty.await.unwrap_err().code(), "InvalidDeduplicationId");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_at_one_sink_is_not_repeated_for_the_retries_of_another() {
+    let down = Scripted::new(|_| (Duration::ZERO, busy()));
+    let broken = Scripted::new(|_| (Duration::ZERO, failing("SinkPanicked")));
+    let routes = TenantRoutes::new(table([named("a", &down), named("b", &broken)]));
+    let result = Sender::for_routes(routes, "github")
+        .send(hook(0, "acme"))
+        .await;
+    assert_eq!(result.unwrap_err().code(), "SinkPanicked");
+    assert_eq!(broken.calls().len(), 1);
+}

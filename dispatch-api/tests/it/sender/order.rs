@@ -10,11 +10,12 @@ use dispatch_api::{DeliveryContext, Envelope, Sender, Sink, SinkError};
 use fastrand::Rng;
 use futures_util::FutureExt as _;
 use futures_util::future::{maybe_done, try_join_all};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::queue::{Queue, ROUND_TRIP, message};
 use super::{lost, throttled};
-use crate::support::{SECOND, SinkResult, busy, stored, table};
+use crate::support::{SECOND, SinkResult, busy, hook, stored, table};
 use crate::test_size::sized;
 
 fn named(name: impl ToString, sink: Arc<dyn Sink>) -> NamedSink {
@@ -149,4 +150,28 @@ async fn an_interceptor_can_fall_back_to_another_fifo_queue() {
         .unwrap();
     assert_eq!(spare.log().requests, 10);
     spare.assert_ordered();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_that_is_down_does_not_delay_the_same_group_of_another() {
+    let filtered = |event: &str, queue: Queue| {
+        let filter = serde_json::from_value(json!({ "event_type": event })).unwrap();
+        named(event, queue.sink(Ordering::PerKey)).with_filter(filter)
+    };
+    let sinks = [
+        filtered("order", Queue::new(|_| busy())),
+        filtered("invoice", Queue::healthy()),
+    ];
+    let routes = Arc::new(TenantRoutes::new(table(sinks)));
+    let sender = Sender::for_routes(Arc::clone(&routes), "github");
+    let send = |event| sender.send(hook(0, "acme").with_event_type(event));
+    let stuck = tokio::spawn(send("order"));
+    sleep(SECOND).await;
+
+    let unrelated = vec![named("own", Queue::healthy().sink(Ordering::None))];
+    routes
+        .swap_tenant("globex", Some(unrelated), Instant::now())
+        .await;
+    send("invoice").await.unwrap();
+    assert!(!stuck.is_finished());
 }

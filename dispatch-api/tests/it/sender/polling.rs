@@ -135,9 +135,18 @@ async fn the_sink_sees_the_task_locals_of_every_caller_that_blocks_nobody() {
     }));
     let send = |number| CALLER.scope(number, sender.send(plain(number)));
 
+    // Another send is in progress, but the neglected one is not in its way.
+    let mut harmless = Box::pin(send(0));
+    assert!((&mut harmless).now_or_never().is_none());
+    sleep(SECOND).await;
+    send(1).await.unwrap();
+    harmless.await.unwrap();
+    assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [1, 0]);
+
     // A slow reader neglects its sends, but no other caller is waiting.
     let mut results = stream::iter(0..20).map(send).buffered(20);
-    while results.next().await.is_some() {
+    while let Some(result) = results.next().await {
+        result.unwrap();
         sleep(10 * SECOND).await;
     }
     assert_eq!(seen.lock().unwrap().len(), 20);
@@ -160,14 +169,14 @@ async fn dropping_a_neglected_send_ends_its_retries() {
     let sender = super::sender(&sink);
     let mut neglected = Box::pin(sender.send(plain(0)));
     assert!((&mut neglected).now_or_never().is_none());
-    for number in 1..5 {
-        sender.send(plain(number)).await.unwrap();
-    }
+    try_join_all((1..30).map(|it| sender.send(plain(it))))
+        .await
+        .unwrap();
 
     drop(neglected);
     let calls = sink.calls().len();
     sleep(60 * SECOND).await;
-    assert!(calls > 5, "the neglected send was not retried");
+    assert!(calls > 30, "the neglected send was not retried");
     assert_eq!(sink.calls().len(), calls);
     assert_eq!(
         tokio::runtime::Handle::current()
@@ -175,6 +184,23 @@ async fn dropping_a_neglected_send_ends_its_retries() {
             .num_alive_tasks(),
         0
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_give_up_quickly_are_not_blocked_for_good() {
+    let sender = super::sender(&Scripted::new(|_| (SECOND / 100, stored())));
+    let mut neglected = join_all((0..8).map(|number| sender.send(plain(number))));
+    assert!((&mut neglected).now_or_never().is_none());
+
+    for _ in 0..10 {
+        let _ = timeout(SECOND / 40, sender.send(plain(8))).await;
+    }
+    sender
+        .clone()
+        .timeout(SECOND / 40)
+        .send(plain(9))
+        .await
+        .unwrap();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::batch::{BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
-use dispatch_api::plugin::{ConcurrencyLimit, Description, Ordering};
+use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, Ordering};
 use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Outgoing, Sink};
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +69,7 @@ impl Queue {
         Arc::new(QueueSink {
             batcher: Batcher::new(self.clone(), settings),
             settings,
+            scope: Fingerprint::of([format!("{:p}", self.log).as_bytes()]),
             ordering,
         })
     }
@@ -102,6 +103,7 @@ impl BatchSender for Queue {
 struct QueueSink {
     batcher: Batcher<Queue>,
     settings: BatchSettings,
+    scope: Fingerprint,
     ordering: Ordering,
 }
 
@@ -125,6 +127,7 @@ impl Sink for QueueSink {
         let mut guarantees = Guarantees::new(true)
             .with_ordering(self.ordering)
             .with_group_support(true)
+            .with_dedup_scope(self.scope)
             .with_batches(true);
         guarantees.max_queued = NonZeroUsize::new(self.settings.queue_max_tenant_entries);
         guarantees.max_queued_total = NonZeroUsize::new(self.settings.queue_max_entries);
@@ -138,10 +141,6 @@ impl Sink for QueueSink {
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         ConcurrencyLimit::SelfLimited
-    }
-
-    fn describe(&self) -> Option<Description> {
-        Some(Description::new("test", "memory", "queue"))
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
