@@ -116,7 +116,7 @@ async fn steady(sink: &Arc<dyn Sink>, seconds: u64) -> Result<Vec<Duration>, Fai
 }
 
 /// The wait that this share of all is within, in milliseconds.
-fn at(sorted: &[Duration], share: f64) -> f64 {
+pub(crate) fn at(sorted: &[Duration], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1) as f64;
     sorted
         .get((last * share).round() as usize)

@@ -11,11 +11,15 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Failure;
+
+/// A cold client opens hundreds of connections at once. Any that overflowed the default backlog
+/// of 128 would wait a second for a retransmission.
+const ACCEPT_BACKLOG: u32 = 4_096;
 
 pub(crate) trait Handler: Send + Sync + 'static {
     fn handle(&self, request: Request<Bytes>) -> impl Future<Output = Response<Bytes>> + Send;
@@ -26,7 +30,11 @@ pub(crate) fn spawn(handler: impl Handler) -> Result<(SocketAddr, oneshot::Sende
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let socket = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
+    let socket = runtime.block_on(async {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
+        socket.listen(ACCEPT_BACKLOG)
+    })?;
     let addr = socket.local_addr()?;
     let (stop, stopped) = oneshot::channel();
     std::thread::spawn(move || {

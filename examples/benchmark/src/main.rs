@@ -5,15 +5,18 @@
 //! `benchmark run` starts a server and, one after the other, the clients, each in a
 //! process of its own, and compares the CPU that they use for one message.
 //!
-//! `benchmark consume` compares the rate, the requests and the CPU time of consumers.
+//! `benchmark produce` and `benchmark consume` compare the rate, the requests and the CPU time of
+//! senders and of consumers, in named cases.
 
 mod client;
+mod compare;
 mod consume;
 mod latency;
 mod listener;
 mod machine;
 mod meter;
 mod process;
+mod produce;
 mod report;
 mod run;
 mod send;
@@ -43,8 +46,12 @@ struct Arguments {
 enum Command {
     /// Measures `dispatcher serve` under webhook traffic, beside Bento or a baseline
     Service(service::Options),
-    /// Compares clients that send to SQS
+    /// Compares the CPU time of clients that send to SQS
     Run(run::Options),
+    /// Compares a Sender with aws-sdk-sqs: few callers, bursts and bulk sends
+    Produce(produce::Options),
+    /// Runs one sender in one case and prints one line of JSON
+    Producer(produce::client::Options),
     /// Compares clients that consume from SQS
     Consume(consume::Options),
     /// Runs one consumer until its standard input ends
@@ -103,6 +110,8 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Service(options) => service::run(&options),
         Command::Run(options) => run::run(&options),
+        Command::Produce(options) => produce::run(&options),
+        Command::Producer(options) => produce::client::run(&options),
         Command::Consume(options) => consume::run(&options),
         Command::Consumer(options) => consume::client::run(&options),
         Command::Send(options) => send::run(&options),

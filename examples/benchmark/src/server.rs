@@ -52,6 +52,10 @@ impl Queue {
         }
     }
 
+    pub(crate) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn respond(&self, request: &Request<Bytes>) -> Response<Bytes> {
         response(match operation(request) {
             "SendMessage" => sent(self, request.body()),

@@ -1,5 +1,6 @@
 //! The webhooks that every benchmark client sends.
 
+use std::io::BufReader;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,6 +9,10 @@ use bytes::Bytes;
 use dispatch_api::message::{HeaderField, Message, Verification};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{DeliveryContext, Envelope};
+use flate2::read::GzDecoder;
+use serde::Deserialize;
+
+use crate::Failure;
 
 /// Bodies up to this size travel inside their message, so that every size measured does.
 pub(crate) const INLINE_MAX_BYTES: NonZeroUsize =
@@ -23,6 +28,8 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 1_048_576;
 const BODIES: usize = 16;
 
 const TENANTS: [&str; 3] = ["acme", "globex", "initech"];
+
+const GITHUB_PAYLOADS: &[u8] = include_bytes!("../payloads/github.ndjson.gz");
 
 /// Hooks that stand ready, each to be taken once.
 #[derive(Debug)]
@@ -57,6 +64,31 @@ impl Workload {
         let rest = self.hooks.get(from..).unwrap_or_default();
         &rest[..rest.len().min(count)]
     }
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Payload {
+    pub(crate) event: String,
+    pub(crate) body: String,
+}
+
+pub(crate) fn github_payloads() -> Result<Vec<Payload>, Failure> {
+    let lines = BufReader::new(GzDecoder::new(GITHUB_PAYLOADS));
+    let payloads = serde_json::Deserializer::from_reader(lines).into_iter();
+    Ok(payloads.collect::<Result<_, _>>()?)
+}
+
+/// Returns a hook for each GitHub payload, truncated to `max_bytes`.
+pub(crate) fn github_hooks(max_bytes: Option<usize>) -> Result<Vec<Envelope>, Failure> {
+    let services = HostServices::new();
+    let mut hooks = Vec::new();
+    for Payload { mut body, .. } in github_payloads()? {
+        if let Some(max_bytes) = max_bytes {
+            body.truncate(body.floor_char_boundary(max_bytes));
+        }
+        hooks.push(hook(&services, hooks.len(), body.into()));
+    }
+    Ok(hooks)
 }
 
 /// The first attempt of a dispatcher.

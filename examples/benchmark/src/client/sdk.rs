@@ -11,6 +11,8 @@ use super::{IN_FLIGHT, Job, KEY_ID, REGION, SECRET, workers};
 use crate::Failure;
 use crate::workload::{context, message, per_request};
 
+pub(crate) const MAX_BATCH: usize = 10;
+
 pub(crate) fn config(endpoint: &str) -> Config {
     Config::builder()
         .behavior_version(BehaviorVersion::latest())
@@ -48,7 +50,7 @@ pub(super) fn as_message(hook: &Envelope, ctx: &DeliveryContext) -> Result<Entry
 }
 
 /// The hook's body, with only the application's attribute.
-pub(super) fn as_payload(hook: &Envelope, _: &DeliveryContext) -> Result<Entry, Failure> {
+pub(crate) fn as_payload(hook: &Envelope, _: &DeliveryContext) -> Result<Entry, Failure> {
     Ok(SendMessageBatchRequestEntry::builder()
         .message_body(str::from_utf8(hook.body())?)
         .message_attributes("kind", kind()?))
@@ -71,6 +73,26 @@ pub(crate) async fn send_payload(
     Ok(())
 }
 
+/// Sends the hooks in one request.
+pub(crate) async fn send_batch(
+    client: &Client,
+    queue_url: &str,
+    hooks: &[Envelope],
+    as_entry: fn(&Envelope, &DeliveryContext) -> Result<Entry, Failure>,
+) -> Result<(), Failure> {
+    let ctx = context();
+    let mut request = client.send_message_batch().queue_url(queue_url);
+    for (index, hook) in hooks.iter().enumerate() {
+        let entry = as_entry(hook, &ctx)?.id(index.to_string());
+        request = request.entries(entry.build()?);
+    }
+
+    match request.send().await?.successful().len() == hooks.len() {
+        true => Ok(()),
+        false => Err("not every entry is stored".into()),
+    }
+}
+
 pub(super) async fn batched(
     job: Job,
     as_entry: fn(&Envelope, &DeliveryContext) -> Result<Entry, Failure>,
@@ -80,22 +102,13 @@ pub(super) async fn batched(
     workers(IN_FLIGHT, || {
         let (job, client) = (job.clone(), client.clone());
         async move {
-            let ctx = context();
             let queue_url = job.queue_url();
             loop {
                 let hooks = job.workload.take_some(per_request);
                 if hooks.is_empty() {
                     return Ok(());
                 }
-                let mut request = client.send_message_batch().queue_url(&queue_url);
-                for (index, hook) in hooks.iter().enumerate() {
-                    let entry = as_entry(hook, &ctx)?.id(index.to_string());
-                    request = request.entries(entry.build()?);
-                }
-                let reply = request.send().await?;
-                if reply.successful().len() != hooks.len() {
-                    return Err("not every entry is stored".into());
-                }
+                send_batch(&client, &queue_url, hooks, as_entry).await?;
                 job.meter.answered(hooks.len());
             }
         }

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
+use crate::client::queue_url;
+use crate::compare::Choice;
+
 /// A named workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum Case {
@@ -23,6 +26,18 @@ pub(crate) enum Case {
     ManyBusy,
     /// 20 ms, 8 instant handlers, and one message every 200 ms
     Lone,
+    /// 20 ms, 100 handlers of 10 ms, and 5 to 10 messages per response
+    Short,
+    /// The same, with 1 to 3 messages per response
+    VeryShort,
+    /// 20 ms, 20 handlers of 5 ms, and a FIFO queue
+    Fifo,
+    /// As `fifo`, with a redrive policy
+    FifoRedrive,
+    /// As `fifo`, with `fifo_batches = true`
+    FifoBatches,
+    /// As `fifo-redrive`, with `fifo_batches = true`
+    FifoRedriveBatches,
 }
 
 /// The messages in the queue.
@@ -34,14 +49,19 @@ pub(super) enum Messages {
     Hooks,
     /// One message at a time, at this interval.
     Lone(Duration),
+    /// An endless backlog, of which a receive finds a random number of messages in this range.
+    Short { min: usize, max: usize },
+    /// An endless backlog of message groups in a FIFO queue.
+    Fifo { redrive: bool },
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Workload {
     pub(super) round_trip: Duration,
     pub(super) handlers: usize,
-    mean_handler_time: Duration,
+    pub(super) mean_handler_time: Duration,
     pub(super) messages: Messages,
+    pub(super) fifo_batches: bool,
 }
 
 impl Case {
@@ -55,24 +75,41 @@ impl Case {
             Self::Many => (20, 200, 0, Messages::Backlog),
             Self::ManyBusy => (20, 200, 50, Messages::Backlog),
             Self::Lone => (20, 8, 0, Messages::Lone(Duration::from_millis(200))),
+            Self::Short => (20, 100, 10, Messages::Short { min: 5, max: 10 }),
+            Self::VeryShort => (20, 100, 10, Messages::Short { min: 1, max: 3 }),
+            Self::Fifo | Self::FifoBatches => (20, 20, 5, Messages::Fifo { redrive: false }),
+            Self::FifoRedrive | Self::FifoRedriveBatches => {
+                (20, 20, 5, Messages::Fifo { redrive: true })
+            }
         };
         Workload {
             round_trip: Duration::from_millis(round_trip_ms),
             handlers,
             mean_handler_time: Duration::from_millis(handler_ms),
             messages,
+            fifo_batches: matches!(self, Self::FifoBatches | Self::FifoRedriveBatches),
         }
     }
+}
 
-    pub(super) fn title(self) -> String {
+impl Choice for Case {
+    fn title(self) -> String {
         let workload = self.workload();
         let messages = match workload.messages {
             Messages::Backlog => "",
             Messages::Hooks => ", 7 attributes",
             Messages::Lone(_) => ", lone messages",
+            Messages::Short { min, max } => &format!(", {min} to {max} per response"),
+            Messages::Fifo { redrive: false } => ", FIFO",
+            Messages::Fifo { redrive: true } => ", FIFO with redrive",
         };
+        let batches = match workload.fifo_batches {
+            true => ", in batches",
+            false => "",
+        };
+
         format!(
-            "{} ms, {} handlers of {} ms{messages}",
+            "{} ms, {} handlers of {} ms{messages}{batches}",
             workload.round_trip.as_millis(),
             workload.handlers,
             workload.mean_handler_time.as_millis()
@@ -81,6 +118,15 @@ impl Case {
 }
 
 impl Workload {
+    pub(super) fn is_fifo(self) -> bool {
+        matches!(self.messages, Messages::Fifo { .. })
+    }
+
+    pub(super) fn queue_url(self, endpoint: &str) -> String {
+        let suffix = if self.is_fifo() { ".fifo" } else { "" };
+        queue_url(endpoint) + suffix
+    }
+
     /// Handles one message, which takes from 0.5 to 1.5 times the mean.
     pub(super) async fn handle(self) {
         if !self.mean_handler_time.is_zero() {

@@ -12,7 +12,8 @@ use sink_sqs::{QueueOptions, SqsQueue};
 
 use super::case::{Case, Workload};
 use crate::Failure;
-use crate::client::{KEY_ID, REGION, SECRET, endpoint, queue_url};
+use crate::client::{KEY_ID, REGION, SECRET, endpoint};
+use crate::compare::Choice;
 use crate::meter::process_cpu;
 
 /// A consumer that is measured.
@@ -22,21 +23,17 @@ pub(crate) enum Client {
     Batched,
     /// sink-sqs with one request per settlement
     Each,
-    /// aws-sdk-sqs: for each ten handlers, a task receives, handles and deletes a batch
+    /// aws-sdk-sqs: tasks that each receive, handle and delete a batch
     Sdk,
 }
 
-impl Client {
-    pub(super) fn is_ours(self) -> bool {
-        self != Self::Sdk
-    }
-
-    pub(super) fn title(self) -> &'static str {
-        match self {
+impl Choice for Client {
+    fn title(self) -> String {
+        String::from(match self {
             Self::Batched => "`batch_settlement = true`",
             Self::Each => "Default settlement",
             Self::Sdk => "SDK loop",
-        }
+        })
     }
 }
 
@@ -81,7 +78,7 @@ async fn consume(endpoint: &str, workload: Workload, in_batches: bool) -> Result
         access_key_id: Some(KEY_ID.to_owned()),
         secret_access_key: Some(SECRET.to_owned()),
         batch_settlement: Some(in_batches),
-        ..QueueOptions::new(queue_url(endpoint), REGION)
+        ..QueueOptions::new(workload.queue_url(endpoint), REGION)
     };
     let queue = SqsQueue::new(options, &HostServices::new())?;
     let subscription = queue.open(&SubscriptionPlan::default()).await?;

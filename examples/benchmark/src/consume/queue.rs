@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Request, Response};
 use memchr::memmem;
+use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -93,7 +94,12 @@ impl Responder {
     async fn receive(&self, request: &[u8]) -> Option<Bytes> {
         self.round_trip().await;
         let count = match self.workload.messages {
-            Messages::Backlog | Messages::Hooks => requested_messages(request)?,
+            Messages::Backlog | Messages::Hooks | Messages::Fifo { .. } => {
+                requested_messages(request)?
+            }
+            Messages::Short { min, max } => {
+                requested_messages(request)?.min(fastrand::usize(min..=max))
+            }
             Messages::Lone(interval) => {
                 let arrival = {
                     let mut ledger = Ledger::lock(&self.ledger);
@@ -105,7 +111,29 @@ impl Responder {
             }
         };
         Ledger::lock(&self.ledger).in_flight += u32::try_from(count).ok()?;
-        self.stored.response(count)
+        match self.workload.is_fifo() {
+            true => self.stored.next_group(count),
+            false => self.stored.response(count),
+        }
+    }
+
+    fn attributes(&self) -> Bytes {
+        let Messages::Fifo { redrive } = self.workload.messages else {
+            return Bytes::from_static(QUEUE_ATTRIBUTES);
+        };
+
+        let mut attributes = json!({
+            "QueueArn": "arn:aws:sqs:us-east-1:000000000000:hooks.fifo",
+            "VisibilityTimeout": "30",
+        });
+        if redrive {
+            let policy = json!({
+                "deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead.fifo",
+                "maxReceiveCount": 5,
+            });
+            attributes["RedrivePolicy"] = policy.to_string().into();
+        }
+        json!({ "Attributes": attributes }).to_string().into()
     }
 
     async fn delete(&self, request: &[u8]) {
@@ -134,7 +162,7 @@ impl Handler for Responder {
                 batch_changed(body)
             }
             "ChangeMessageVisibilityBatch" => batch_changed(body),
-            "GetQueueAttributes" => Some(Bytes::from_static(QUEUE_ATTRIBUTES)),
+            "GetQueueAttributes" => Some(self.attributes()),
             _ => None,
         })
     }

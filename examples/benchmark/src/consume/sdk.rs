@@ -6,19 +6,30 @@ use futures_util::future::join_all;
 
 use super::case::Workload;
 use crate::Failure;
-use crate::client::{queue_url, sdk::config, workers};
-
-const MAX_BATCH: usize = 10;
+use crate::client::sdk::{MAX_BATCH, config};
+use crate::client::workers;
 
 pub(super) async fn consume(endpoint: &str, workload: Workload) -> Result<(), Failure> {
     let client = Client::from_conf(config(endpoint));
     let batch = i32::try_from(workload.handlers.min(MAX_BATCH))?;
-    workers(workload.handlers.div_ceil(MAX_BATCH), || {
-        let (client, queue_url) = (client.clone(), queue_url(endpoint));
+    // A group's messages are handled in turn, so a FIFO batch occupies only one handler.
+    let tasks = match workload.is_fifo() {
+        true => workload.handlers,
+        false => workload.handlers.div_ceil(MAX_BATCH),
+    };
+
+    workers(tasks, || {
+        let (client, queue_url) = (client.clone(), workload.queue_url(endpoint));
         async move {
             loop {
                 let messages = receive(&client, &queue_url, batch).await?;
-                join_all(messages.iter().map(|_| workload.handle())).await;
+                if workload.is_fifo() {
+                    for _ in &messages {
+                        workload.handle().await;
+                    }
+                } else {
+                    join_all(messages.iter().map(|_| workload.handle())).await;
+                }
                 delete(&client, &queue_url, messages).await?;
             }
         }

@@ -1,5 +1,7 @@
 //! The messages that the mock queue returns.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
 use dispatch_api::message::Message;
 use md5::{Digest as _, Md5};
@@ -11,9 +13,14 @@ use crate::workload::{HOOK_BYTES, Workload, context, message};
 
 const MAX_MESSAGES: usize = 10;
 
-/// The responses to a receive, for one to ten messages.
 #[derive(Debug)]
-pub(super) struct Stored(Vec<Bytes>);
+pub(super) struct Stored {
+    messages: Vec<Value>,
+    /// A standard queue's responses to a receive, for one to ten messages.
+    responses: Vec<Bytes>,
+    /// The sequence number of a FIFO queue's next message.
+    sequence: AtomicUsize,
+}
 
 impl Stored {
     /// Creates messages with JSON bodies of 1 KiB or, with `are_hooks`, the sink's messages for
@@ -29,11 +36,33 @@ impl Stored {
             });
             responses.push(json!({ "Messages": messages }).to_string().into());
         }
-        Self(responses)
+        Self {
+            messages,
+            responses,
+            sequence: AtomicUsize::new(0),
+        }
     }
 
     pub(super) fn response(&self, messages: usize) -> Option<Bytes> {
-        self.0.get(messages.checked_sub(1)?).cloned()
+        self.responses.get(messages.checked_sub(1)?).cloned()
+    }
+
+    /// Returns a response with all messages of a new group. No later response has that group, so
+    /// a consumer never receives from a group that has messages in flight.
+    pub(super) fn next_group(&self, count: usize) -> Option<Bytes> {
+        let mut messages = self.messages.get(..=count.checked_sub(1)?)?.to_vec();
+        let first = self.sequence.fetch_add(count, Ordering::Relaxed);
+
+        for (number, message) in (first..).zip(&mut messages) {
+            message["MessageId"] = message_id(number).into();
+            message["ReceiptHandle"] = receipt_handle(number).into();
+
+            let attributes = &mut message["Attributes"];
+            attributes["MessageGroupId"] = format!("group-{first}").into();
+            attributes["MessageDeduplicationId"] = number.to_string().into();
+            attributes["SequenceNumber"] = format!("1{number:019}").into();
+        }
+        Some(json!({ "Messages": messages }).to_string().into())
     }
 }
 
@@ -48,11 +77,19 @@ pub(super) fn requested_messages(request: &[u8]) -> Option<usize> {
     std::str::from_utf8(&digits).ok()?.parse().ok()
 }
 
+fn message_id(number: usize) -> String {
+    format!("b81f4f5c-0000-4000-8000-{number:012x}")
+}
+
+/// Returns a handle that is as long as those of the service.
+fn receipt_handle(number: usize) -> String {
+    format!("AQEB{}{number:02}==", "q7Zt0x+/".repeat(22))
+}
+
 fn plain(body: &str, number: usize) -> Value {
     json!({
-        "MessageId": format!("b81f4f5c-0000-4000-8000-{number:012x}"),
-        // As long as those of the service.
-        "ReceiptHandle": format!("AQEB{}{number:02}==", "q7Zt0x+/".repeat(22)),
+        "MessageId": message_id(number),
+        "ReceiptHandle": receipt_handle(number),
         "MD5OfBody": hex::encode(Md5::digest(body)),
         "Body": body,
         "Attributes": {

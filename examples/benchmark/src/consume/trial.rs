@@ -1,20 +1,20 @@
 //! One measurement of one consumer.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
-
 use super::case::Case;
-use super::client::Client;
 use super::queue::MockQueue;
 use crate::Failure;
+use crate::compare::Measurement;
 use crate::process::Process;
 
 const WARM_UP: Duration = Duration::from_secs(1);
+
+/// In a shorter trial, one batch more or less would decide the rate of slow handlers.
+const MIN_HANDLER_TIMES: u32 = 10;
 
 /// The differences between the end of the warm-up and the end of the trial.
 #[derive(Clone, Copy, Debug)]
@@ -27,20 +27,15 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    pub(super) fn run(
-        program: &Path,
-        client: Client,
-        case: Case,
-        length: Duration,
-    ) -> Result<Self, Failure> {
-        let queue = MockQueue::start(case.workload())?;
-        let child = Command::new(program)
-            .args(["consumer", &name(&client)?, &name(&case)?])
+    pub(super) fn run(mut client: Command, case: Case, length: Duration) -> Result<Self, Failure> {
+        let workload = case.workload();
+        let queue = MockQueue::start(workload)?;
+        let child = client
             .arg(queue.addr.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+            .map_err(|error| format!("cannot run {}: {error}", client.get_program().display()))?;
         let mut process = Process(child);
         let mut input = process.0.stdin.take().ok_or("the client has an input")?;
         let output = process.0.stdout.take().ok_or("the client has an output")?;
@@ -53,10 +48,10 @@ impl Trial {
 
         sleep(WARM_UP);
         let (cpu_before, before, began) = (cpu()?, queue.counts(), Instant::now());
-        sleep(length);
+        sleep(length.max(workload.mean_handler_time * MIN_HANDLER_TIMES));
         let (cpu_after, after, elapsed) = (cpu()?, queue.counts(), began.elapsed());
         if after.deleted == before.deleted {
-            return Err(format!("{client:?} deleted no message in the case {case:?}").into());
+            return Err("the client deleted no message".into());
         }
         Ok(Self {
             deleted: (after.deleted - before.deleted) as f64,
@@ -65,10 +60,6 @@ impl Trial {
             elapsed,
             in_flight_time: after.in_flight_time - before.in_flight_time,
         })
-    }
-
-    pub(super) fn rate(&self) -> f64 {
-        self.deleted / self.elapsed.as_secs_f64()
     }
 
     pub(super) fn requests(&self) -> f64 {
@@ -84,7 +75,10 @@ impl Trial {
     }
 }
 
-fn name(value: &impl ValueEnum) -> Result<String, Failure> {
-    let value = value.to_possible_value().ok_or("a value has a name")?;
-    Ok(value.get_name().to_owned())
+impl Measurement for Trial {
+    const SUBCOMMAND: &'static str = "consumer";
+
+    fn rate(&self) -> f64 {
+        self.deleted / self.elapsed.as_secs_f64()
+    }
 }

@@ -1,22 +1,20 @@
 //! The signed requests.
 
 use std::fmt;
-use std::io::{self, BufReader, Write as _};
+use std::io::{self, Write as _};
 
 use fastrand::Rng;
-use flate2::read::GzDecoder;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use serde::Deserialize;
 use sha2::Sha256;
 
 use super::ledger::ID_MARKER;
 use super::plan::Case;
-use crate::{Failure, workload};
+use crate::Failure;
+use crate::workload::{self, Payload};
 
 pub(super) const ID_HEADER: &str = "X-GitHub-Delivery";
 pub(super) const SECRET: &str = "a-secret-for-the-benchmark";
 pub(super) const SMALL_BYTES: usize = 1_024;
-const GITHUB_PAYLOADS: &[u8] = include_bytes!("../../payloads/github.ndjson.gz");
 
 pub(super) fn path(tenant: usize) -> impl fmt::Display {
     fmt::from_fn(move |f| write!(f, "/webhooks/tenant-{tenant}/github"))
@@ -24,9 +22,7 @@ pub(super) fn path(tenant: usize) -> impl fmt::Display {
 
 fn payloads(case: Case) -> Result<Vec<Payload>, Failure> {
     if case == Case::Github {
-        let lines = BufReader::new(GzDecoder::new(GITHUB_PAYLOADS));
-        let payloads = serde_json::Deserializer::from_reader(lines).into_iter();
-        return Ok(payloads.collect::<Result<_, _>>()?);
+        return workload::github_payloads();
     }
     let mut random = Rng::with_seed(0);
     let payload = |_| {
@@ -37,12 +33,6 @@ fn payloads(case: Case) -> Result<Vec<Payload>, Failure> {
         })
     };
     (0..256).map(payload).collect()
-}
-
-#[derive(Deserialize)]
-struct Payload {
-    event: String,
-    body: String,
 }
 
 /// The part of a request that follows its delivery id, which GitHub's signature does not cover.

@@ -1,0 +1,168 @@
+//! Runs clients in alternating rounds, and prints their ratios to `aws-sdk-sqs`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::{Args, ValueEnum};
+
+use crate::Failure;
+use crate::machine::Machine;
+use crate::table::{Table, median, number, number_and_ratio};
+
+/// A case or a client, which the command line selects by name.
+pub(crate) trait Choice: ValueEnum + Copy + Eq + Send + Sync + 'static {
+    fn title(self) -> String;
+
+    fn name(self) -> String {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        value.get_name().to_owned()
+    }
+}
+
+/// One measurement of one client in one case.
+pub(crate) trait Measurement {
+    /// The subcommand that runs a client, given its name, a case and an address.
+    const SUBCOMMAND: &'static str;
+
+    /// Returns the messages per second.
+    fn rate(&self) -> f64;
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Comparison<Case: Choice, Client: Choice> {
+    /// How often every client runs in every case
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Only these cases
+    #[arg(long, value_enum, value_delimiter = ',')]
+    cases: Vec<Case>,
+    /// Only these clients
+    #[arg(long, value_enum, value_delimiter = ',')]
+    clients: Vec<Client>,
+    /// This program, built against an earlier release, whose clients are measured too
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+}
+
+impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
+    /// Runs all rounds. `measure` gets the client's command, and appends the server's address.
+    pub(crate) fn run<Trial: Measurement>(
+        &self,
+        sdk: Client,
+        measure: impl Fn(Command, Case) -> Result<Trial, Failure>,
+    ) -> Result<Results<Trial>, Failure> {
+        let own = std::env::current_exe()?;
+        let cases = selected(&self.cases);
+        let systems = self.systems(sdk);
+        let empty_row = |case: &Case| Row {
+            name: case.name(),
+            title: case.title(),
+            trials: systems.iter().map(|_| Vec::new()).collect(),
+        };
+        let mut rows: Vec<Row<Trial>> = cases.iter().map(empty_row).collect();
+
+        let mut order: Vec<_> = systems.iter().enumerate().collect();
+        for round in 1..=self.rounds {
+            for (&case, row) in cases.iter().zip(&mut rows) {
+                for &(column, system) in &order {
+                    let mut command = Command::new(system.baseline.unwrap_or(&own));
+                    command.args([Trial::SUBCOMMAND, &system.client.name(), &row.name]);
+
+                    let label = format!("round {round}, {}, {}", row.name, system.title());
+                    let trial =
+                        measure(command, case).map_err(|error| format!("{label}: {error}"))?;
+                    eprintln!("{label}: {} messages/s", number(trial.rate()));
+                    row.trials[column].push(trial);
+                }
+            }
+            // A drift in the machine's speed then favours no client.
+            order.reverse();
+        }
+
+        println!(
+            "{}; medians of {} rounds. Ratios are to the SDK loop.",
+            Machine::this(),
+            self.rounds
+        );
+        Ok(Results {
+            columns: systems.iter().map(System::title).collect(),
+            sdk_column: systems.iter().position(|system| system.client == sdk),
+            rows,
+        })
+    }
+
+    fn systems(&self, sdk: Client) -> Vec<System<'_, Client>> {
+        let baseline = self.baseline.as_deref();
+        let mut systems = Vec::new();
+        for &client in selected(&self.clients) {
+            if client != sdk || cfg!(feature = "peers") {
+                systems.push(System {
+                    client,
+                    baseline: None,
+                });
+            }
+            if client != sdk && baseline.is_some() {
+                systems.push(System { client, baseline });
+            }
+        }
+        systems
+    }
+}
+
+fn selected<T: Choice>(chosen: &[T]) -> &[T] {
+    match chosen.is_empty() {
+        true => T::value_variants(),
+        false => chosen,
+    }
+}
+
+/// A client, and the build that it comes from.
+struct System<'a, Client> {
+    client: Client,
+    baseline: Option<&'a Path>,
+}
+
+impl<Client: Choice> System<'_, Client> {
+    fn title(&self) -> String {
+        match self.baseline {
+            Some(_) => format!("Baseline, {}", self.client.title()),
+            None => self.client.title(),
+        }
+    }
+}
+
+/// The trials of a run, with a row for each case and a column for each system.
+pub(crate) struct Results<Trial> {
+    columns: Vec<String>,
+    sdk_column: Option<usize>,
+    rows: Vec<Row<Trial>>,
+}
+
+struct Row<Trial> {
+    name: String,
+    title: String,
+    /// By column, and then by round.
+    trials: Vec<Vec<Trial>>,
+}
+
+impl<Trial> Results<Trial> {
+    pub(crate) fn print(&self, caption: &str, figure: fn(&Trial) -> f64) {
+        let mut table = Table::new(&["Case", "Workload"], &self.columns);
+        for row in &self.rows {
+            let cells = (0..self.columns.len()).map(|column| self.cell(row, column, figure));
+            table.add(&[&row.name, &row.title], cells);
+        }
+        table.print(caption);
+    }
+
+    /// Returns a system's median, and the median of its ratios to the SDK in the same round.
+    fn cell(&self, row: &Row<Trial>, column: usize, figure: fn(&Trial) -> f64) -> Option<String> {
+        let figures = |column: usize| row.trials[column].iter().map(figure);
+        let reference = self.sdk_column.filter(|&sdk| sdk != column);
+        let ratio = reference.and_then(|reference| {
+            let pairs = figures(column).zip(figures(reference));
+            median(pairs.map(|(own, sdk)| own / sdk))
+        });
+        Some(number_and_ratio(median(figures(column))?, ratio))
+    }
+}

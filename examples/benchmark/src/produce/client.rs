@@ -1,0 +1,164 @@
+//! The process that sends during a trial.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use dispatch_api::{Envelope, Sender};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::case::{Case, Workload};
+use crate::Failure;
+use crate::client::sender::{as_outgoing, sender};
+use crate::client::{endpoint, queue_url};
+use crate::compare::Choice;
+use crate::latency;
+use crate::meter::process_cpu;
+use crate::workload::github_hooks;
+
+/// A sender that is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Client {
+    /// A Sender over `SqsSink::for_queue`
+    Sender,
+    /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers
+    Sdk,
+}
+
+impl Choice for Client {
+    fn title(self) -> String {
+        String::from(match self {
+            Self::Sender => "`Sender`",
+            Self::Sdk => "SDK loop",
+        })
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Options {
+    /// The client
+    client: Client,
+    /// The workload
+    case: Case,
+    /// The server's address
+    addr: SocketAddr,
+}
+
+/// What a client measured from its first send to its last response.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Timing {
+    pub(super) elapsed: Duration,
+    pub(super) cpu: Duration,
+    pub(super) p99_ms: f64,
+}
+
+pub(super) trait Producer: Send + Sync + 'static {
+    /// Returns the number of hooks that `produce` is given at a time.
+    fn batch_size(&self) -> usize;
+
+    fn produce(&self, hooks: &[Envelope]) -> impl Future<Output = Result<(), Failure>> + Send;
+}
+
+impl Producer for Sender {
+    fn batch_size(&self) -> usize {
+        1
+    }
+
+    async fn produce(&self, hooks: &[Envelope]) -> Result<(), Failure> {
+        for hook in hooks {
+            let message = as_outgoing(hook)?;
+            self.send(message).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Sends a case's messages, and prints the timing as JSON.
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let endpoint = endpoint(options.addr, false);
+    let workload = options.case.workload();
+
+    // As under `#[tokio::main]`.
+    let timing = tokio::runtime::Runtime::new()?.block_on(async {
+        match options.client {
+            Client::Sender => measure(sender(&queue_url(&endpoint))?, workload).await,
+            #[cfg(feature = "peers")]
+            Client::Sdk => measure(super::sdk::Sdk::new(&endpoint, workload), workload).await,
+            #[cfg(not(feature = "peers"))]
+            Client::Sdk => Err("the SDK loop requires the cargo feature `peers`".into()),
+        }
+    })?;
+
+    println!("{}", serde_json::to_string(&timing)?);
+    Ok(())
+}
+
+async fn measure(producer: impl Producer, workload: Workload) -> Result<Timing, Failure> {
+    let tasks = workload.callers.div_ceil(producer.batch_size());
+    let job = Arc::new(Job::new(producer, workload)?);
+
+    let cpu_before = process_cpu();
+    let began = Instant::now();
+    let callers: JoinSet<_> = (0..tasks).map(|_| Arc::clone(&job).call()).collect();
+    let outcomes = callers.join_all().await;
+    let elapsed = began.elapsed();
+    let cpu = process_cpu() - cpu_before;
+
+    let mut waits = Vec::new();
+    for outcome in outcomes {
+        waits.extend(outcome?);
+    }
+    waits.sort_unstable();
+    Ok(Timing {
+        elapsed,
+        cpu,
+        p99_ms: latency::at(&waits, 0.99),
+    })
+}
+
+/// The messages that the callers share, so that one caller's retry delays no other message.
+struct Job<P> {
+    producer: P,
+    /// The payloads, followed by the first few again, so that every batch is a slice.
+    hooks: Vec<Envelope>,
+    payloads: usize,
+    messages: usize,
+    next: AtomicUsize,
+}
+
+impl<P: Producer> Job<P> {
+    fn new(producer: P, workload: Workload) -> Result<Self, Failure> {
+        let mut hooks = github_hooks(workload.max_bytes)?;
+        let payloads = hooks.len();
+        hooks.extend_from_within(..producer.batch_size());
+
+        Ok(Self {
+            producer,
+            hooks,
+            payloads,
+            messages: workload.messages,
+            next: AtomicUsize::new(0),
+        })
+    }
+
+    fn take(&self) -> Option<&[Envelope]> {
+        let batch_size = self.producer.batch_size();
+        let first = self.next.fetch_add(batch_size, Ordering::Relaxed);
+        let count = self.messages.saturating_sub(first).min(batch_size);
+        (count > 0).then(|| &self.hooks[first % self.payloads..][..count])
+    }
+
+    /// Sends until no message is left, and returns the duration of each send.
+    async fn call(self: Arc<Self>) -> Result<Vec<Duration>, Failure> {
+        let mut waits = Vec::new();
+        while let Some(hooks) = self.take() {
+            let began = Instant::now();
+            self.producer.produce(hooks).await?;
+            waits.push(began.elapsed());
+        }
+        Ok(waits)
+    }
+}

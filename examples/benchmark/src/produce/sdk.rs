@@ -1,0 +1,44 @@
+//! Sends with `aws-sdk-sqs`, which verifies no digest.
+
+use aws_sdk_sqs::Client;
+use aws_sdk_sqs::config::retry::RetryConfig;
+use dispatch_api::Envelope;
+
+use super::case::Workload;
+use super::client::Producer;
+use crate::Failure;
+use crate::client::queue_url;
+use crate::client::sdk::{MAX_BATCH, as_payload, config, send_batch, send_payload};
+
+pub(super) struct Sdk {
+    client: Client,
+    queue_url: String,
+    batch_size: usize,
+}
+
+impl Sdk {
+    pub(super) fn new(endpoint: &str, workload: Workload) -> Self {
+        // The retries that an application gets from `aws-config`.
+        let builder = config(endpoint).to_builder();
+        let config = builder.retry_config(RetryConfig::standard()).build();
+
+        Self {
+            client: Client::from_conf(config),
+            queue_url: queue_url(endpoint),
+            batch_size: if workload.sdk_batches { MAX_BATCH } else { 1 },
+        }
+    }
+}
+
+impl Producer for Sdk {
+    fn batch_size(&self) -> usize {
+        self.batch_size
+    }
+
+    async fn produce(&self, hooks: &[Envelope]) -> Result<(), Failure> {
+        match hooks {
+            [hook] => send_payload(&self.client, &self.queue_url, hook).await,
+            _ => send_batch(&self.client, &self.queue_url, hooks, as_payload).await,
+        }
+    }
+}
