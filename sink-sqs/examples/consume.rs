@@ -2,6 +2,8 @@
 //!
 //! This crate's README shows how to start a local queue.
 
+use std::time::Duration;
+
 use dispatch_api::consume::{Consumer, Received};
 use sink_sqs::SqsQueue;
 use tokio::signal::ctrl_c;
@@ -29,7 +31,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{kind} {}", order.id);
         Ok(())
     };
-    let consumer = Consumer::default().concurrency(100);
+    let consumer = Consumer::default()
+        .concurrency(100)
+        .retry_pause(Duration::from_secs(30));
     let report = consumer.run_until(queue, handler, ctrl_c()).await?;
     println!("handled {} messages", report.acked);
     Ok(())

@@ -65,7 +65,11 @@ impl Identity {
         }
     }
 
-    fn is_attempt_of(&self, other: &Self) -> bool {
+    pub(super) fn is_first_of_several(&self) -> bool {
+        self.is_first && !self.is_last
+    }
+
+    pub(super) fn is_attempt_of(&self, other: &Self) -> bool {
         self.id == other.id || !self.is_first && self.body.is_some() && self.body == other.body
     }
 }
@@ -110,9 +114,9 @@ enum State {
         /// time is too distant to represent.
         bypass_at: Option<Instant>,
         probes: Probes,
-        /// Whether the failures that opened the breaker were all last attempts. Later deliveries
-        /// are then probably last attempts too, and a last attempt cannot be held, so the consumer
-        /// receives only probes.
+        /// Whether the consumer holds nothing, and receives only probes. Holding is useless if the
+        /// failures that opened the breaker were all last attempts, and harmful if it keeps groups
+        /// from consumers that work.
         is_probing_only: bool,
     },
     /// The breaker has reached its time limit. The messages themselves may be causing the failures,
@@ -139,6 +143,20 @@ impl Breaker {
 
     pub(super) fn is_open(&self) -> bool {
         matches!(self.state, State::Open { .. })
+    }
+
+    pub(super) fn holds_failures(&self) -> bool {
+        matches!(self.state, State::Open { is_probing_only, .. } if !is_probing_only)
+    }
+
+    /// Makes an open breaker leave the queue to other consumers, except for its probes.
+    pub(super) fn probe_only(&mut self) {
+        if let State::Open {
+            is_probing_only, ..
+        } = &mut self.state
+        {
+            *is_probing_only = true;
+        }
     }
 
     pub(super) fn is_bypassed(&self) -> bool {

@@ -32,13 +32,15 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// ```no_run
 /// use dispatch_api::consume::{Consumer, Received};
 /// use sink_sqs::SqsQueue;
+/// use std::time::Duration;
 ///
 /// # #[derive(Clone)] struct Shop;
 /// # impl Shop { async fn ship(&self, _: String) -> std::io::Result<()> { Ok(()) } }
 /// # async fn consume(url: &str, shop: Shop) -> Result<(), Box<dyn std::error::Error>> {
 /// let queue = SqsQueue::for_queue(url)?;
 /// let handler = async move |received: Received| Ok(shop.ship(received.json()?).await?);
-/// Consumer::default().concurrency(100).run_until(queue, handler, tokio::signal::ctrl_c()).await?;
+/// let consumer = Consumer::default().concurrency(100).retry_pause(Duration::from_secs(30));
+/// consumer.run_until(queue, handler, tokio::signal::ctrl_c()).await?;
 /// # Ok(()) }
 /// ```
 ///
@@ -54,9 +56,10 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   reserves a free handler for each message that it requests, so nothing is prefetched.
 ///   Settlements run concurrently with the handlers, up to ten per handler.
 /// - An empty queue has one open receive. If the subscription has a
-///   [limit per receive](Subscription::max_receive), each full response allows one more, up to 64.
+///   [limit per receive](Subscription::max_receive), each prompt response with messages allows one
+///   more, up to 64, and each poll that had to wait one fewer.
 /// - Under a backlog, a free handler waits for others so that receives are fuller. It waits for at
-///   most 2 ms plus an eighth of the time that it has just run.
+///   most 2 ms plus an eighth of the time that it has just run, and never for over a second.
 /// - For an [ordered](Subscription::is_ordered) subscription, the deliveries of one group are
 ///   handled one at a time and in order, and different groups concurrently. When a delivery is to
 ///   be redelivered, the other received deliveries of its group are released unhandled. If the
@@ -70,10 +73,21 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   After an empty receive, the next one starts no sooner than `pause` after the empty one
 ///   started. Errors never end the loop.
 ///
+/// # Batches of a group
+///
+/// These rules differ if the subscription [batches groups](Subscription::batches_groups):
+///
+/// - Each free handler requests a full receive. Messages of further groups wait for a handler.
+/// - A group's next handler starts without waiting for the previous acknowledgement. If that fails,
+///   its message is repeated after later ones.
+/// - A group's retries and releases wait for its acknowledgements.
+/// - If a last attempt fails, the last attempts behind it are handled and settled first. Only the
+///   deadline of a shutdown releases them unhandled.
+///
 /// # Circuit breaker
 ///
-/// Without the breaker, an outage behind the handler uses up the attempts of every queued message.
-/// [`ConsumerSettings::with_breaker`] turns it on.
+/// An outage that outlasts the [retry delays](Self::retry_pause) uses up the attempts of every
+/// queued message. [`ConsumerSettings::with_breaker`] adds a breaker for such outages.
 ///
 /// - It opens when the first deliveries of five messages in a row fail, and no later delivery has
 ///   succeeded. Every retry, panic and timeout is a failure. Drops and
@@ -81,8 +95,10 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   consumer's first success, any message that is new to it counts as a first delivery.
 /// - While it is open, a failed delivery is held: it stays unsettled, with its lease extended, and
 ///   occupies no handler. A last attempt is not held. The consumer keeps receiving, so good messages
-///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held, or if
-///   the five failures were all last attempts.
+///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held.
+/// - It holds nothing, and receives only probes, if the five failures were all last attempts, or
+///   once other consumers seem to succeed: a [locked group](Subscription::locks_groups) whose
+///   message failed its first attempt here delivers a later message, which fails too.
 /// - At an interval that doubles from 2 to 55 seconds, it settles the oldest held delivery and can
 ///   receive one message as a probe. If nothing has arrived since the last probe, it settles twice as
 ///   many, because other consumers may be taking them.
@@ -103,7 +119,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// source's wait time. It handles the deliveries that they return, because releasing those would
 /// cost each message an attempt. A log-based broker does not count attempts, so with such a broker
 /// the consumer releases the deliveries instead. Deliveries that are waiting behind another of
-/// their group are released immediately.
+/// their group are released too. If the broker locks groups, that happens only once the receives
+/// have ended, and the groups are handled until then, so that a restart does not pause them.
 ///
 /// At the deadline, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have
@@ -141,6 +158,18 @@ impl Consumer {
         self
     }
 
+    /// Sets the delay before a failed message's second attempt. It doubles with each further
+    /// attempt, up to [`max_retry_pause`](ConsumerSettings::max_retry_pause). Default: 1 second.
+    ///
+    /// This delay decides how long an outage a message survives. Five attempts last for 15 seconds
+    /// with the default, and for 7.5 minutes with 30 seconds. The consumer warns when it starts if
+    /// the default would use up the queue's attempts in under a minute.
+    #[must_use]
+    pub fn retry_pause(mut self, pause: Duration) -> Self {
+        self.settings.retry_pause = pause;
+        self
+    }
+
     /// Sets how long [`run_until`](Self::run_until) waits for running handlers and open receives
     /// when it [shuts down](Self#shutdown). Default: 25 seconds.
     #[must_use]
@@ -159,11 +188,13 @@ impl Consumer {
 
     /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) with a
     /// [grace period](Self::grace_period). Releasing unfinished messages and closing the queue
-    /// takes about a second more. The future can be spawned.
+    /// takes about a second more, or 15 seconds if SQS does not respond. The future can be spawned.
     ///
     /// `Ok` from the handler acknowledges its message. An error is logged with the message's id, up
     /// to 100 a minute, and the message is retried after a
-    /// [backoff](ConsumerSettings::retry_later) until the queue dead-letters it.
+    /// [backoff](ConsumerSettings::retry_later) until the queue dead-letters it. The circuit
+    /// breaker ignores the error if the handler's last read of the message, such as
+    /// [`Received::json`], had failed.
     ///
     /// The handler is cloned for each message, so put state that is not cheap to clone into an
     /// `Arc`. Its error type is fixed: convert others with `?`, as in `Ok(work().await?)`.
@@ -198,7 +229,8 @@ impl Consumer {
     /// Consumes until the consumer is stopped or, with
     /// [`until_empty`](ConsumerSettings::until_empty), until the source is empty.
     ///
-    /// Dropping the future drops the running handlers and their deliveries. Use `stop` to shut down
+    /// Dropping the future drops the running handlers and their deliveries. Settlements that have
+    /// begun continue for up to ten seconds, while the runtime runs. Use `stop` to shut down
     /// gracefully. To recover from a queue that is deleted and created again, use
     /// [`run_source`](Self::run_source).
     pub async fn run(
@@ -269,6 +301,11 @@ impl Consumer {
         stop: Stop,
     ) -> ConsumerReport {
         let span = tracing::error_span!("consumer", source = subscription.name());
+        let planned = origin.as_ref().and_then(|origin| origin.plan.max_attempts);
+        if let Some(max_attempts) = subscription.attempt_limit().or(planned) {
+            span.in_scope(|| self.settings.warn_of_short_retries(max_attempts));
+        }
+
         Driver::new(
             self.settings.clone(),
             Arc::clone(&self.observer),

@@ -6,20 +6,22 @@
 //!
 //! Most deliveries go straight from the receive to a handler, and from there to the settlement. A
 //! delivery waits behind its group while an earlier delivery of the same ordered group is
-//! unsettled. A held delivery is one whose retry is postponed, by the open circuit breaker or by a
-//! shutdown. To give a delivery back is to release it unhandled.
+//! unsettled or, in a batch, unhandled. A held delivery is one whose retry is postponed, by the
+//! open circuit breaker or by a shutdown. To give a delivery back is to release it unhandled.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::breaker::{Breaker, Permit, Verdict};
+use super::batches::Batches;
+use super::breaker::{Breaker, Permit};
 use super::delivery::Delivery;
+use super::failed_groups::FailedGroups;
 use super::groups::{Admitted, Groups};
 use super::handler::{Handler, Observer};
 use super::health::{ConsumerHealth, Streaks};
@@ -33,6 +35,8 @@ use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry,
 /// The maximum number of deliveries per handler that are handled, wait behind their group or are
 /// being settled. It bounds the memory if a source ignores busy groups or settles slowly.
 const MAX_UNSETTLED_PER_HANDLER: usize = 10;
+/// With batches, a handler receives its next batch while the previous one is being settled.
+const MAX_BATCHED_PER_HANDLER: usize = 2 * MAX_UNSETTLED_PER_HANDLER;
 
 /// A delivery that waits only for a handler or for the rate limit.
 struct Ready {
@@ -48,17 +52,18 @@ pub(super) struct Deliveries<H> {
     breaker: Breaker,
     streaks: Streaks,
     groups: Groups,
+    batches: Batches,
+    failed_groups: FailedGroups,
     ready: VecDeque<Ready>,
     /// Failed deliveries whose settlement is postponed, oldest first. They occupy no handler.
     held: VecDeque<Retry>,
-    tasks: JoinSet<()>,
     /// The events that the tasks report. The channel needs no bound, because each delivery causes
     /// at most two events.
     events: mpsc::UnboundedReceiver<Event>,
     /// The number of deliveries that are being handled or settled.
     active: usize,
-    /// The number of occupied handlers. A delivery of a group occupies its handler until it is
-    /// settled, because the group's next delivery takes the handler over.
+    /// The number of occupied handlers. Outside a batch, a delivery of a group occupies its handler
+    /// until it is settled, because the group's next delivery takes the handler over.
     handlers: usize,
     started_receives: u64,
     ended_receives: u64,
@@ -89,9 +94,10 @@ impl<H: Handler> Deliveries<H> {
             breaker: Breaker::new(settings.breaker_limit),
             streaks: Streaks::default(),
             groups: Groups::new(broker.locks_groups),
+            batches: Batches::default(),
+            failed_groups: FailedGroups::default(),
             ready: VecDeque::new(),
             held: VecDeque::new(),
-            tasks: JoinSet::new(),
             events,
             active: 0,
             handlers: 0,
@@ -125,19 +131,31 @@ impl<H: Handler> Deliveries<H> {
     pub(super) fn next_receive(&mut self, now: Instant) -> Next {
         let concurrency = self.context.settings.concurrency.get();
         let unsettled = self.active + self.ready.len() + self.groups.waiting();
+        let per_handler = match self.broker.batches_groups {
+            true => MAX_BATCHED_PER_HANDLER,
+            false => MAX_UNSETTLED_PER_HANDLER,
+        };
         // A log-based broker must not be read any further until the pending releases have finished.
-        if unsettled >= concurrency.saturating_mul(MAX_UNSETTLED_PER_HANDLER)
+        if unsettled >= concurrency.saturating_mul(per_handler)
             || self.groups.has_pending_releases()
         {
             return Next::Later;
         }
+
         let free = concurrency.saturating_sub(self.handlers);
         let room = match self.breaker.permit(self.held.len()) {
             Permit::Unlimited => free,
             Permit::Probe => free.min(1),
             Permit::Nothing => 0,
         };
-        let next = self.intake.next(room.saturating_sub(self.ready.len()), now);
+        let next = match self.intake.next(room.saturating_sub(self.ready.len()), now) {
+            // The message will probably fail, which would cost a whole batch an attempt.
+            Next::Receive(_) if self.broker.batches_groups && self.breaker.is_open() => {
+                Next::Receive(NonZeroUsize::MIN)
+            }
+            next => next,
+        };
+
         match (next, &self.rate) {
             (Next::Receive(wanted), Some(rate)) => {
                 rate.restrict(wanted, self.ready.len() + self.intake.reserved(), now)
@@ -151,10 +169,24 @@ impl<H: Handler> Deliveries<H> {
         self.intake.receive_started(max);
     }
 
+    pub(super) fn receive_ended(
+        &mut self,
+        max: NonZeroUsize,
+        deliveries: Vec<Box<dyn Delivery>>,
+        took: Duration,
+    ) {
+        self.intake.receive_ended(max, deliveries.len(), took);
+        self.accept(deliveries);
+    }
+
+    pub(super) fn receive_failed(&mut self, max: NonZeroUsize) {
+        self.intake.receive_failed(max);
+        self.accept(Vec::new());
+    }
+
     /// Accepts the deliveries that a receive returned. During a shutdown they are still handled if
     /// releasing them would cost an attempt.
-    pub(super) fn receive_ended(&mut self, max: NonZeroUsize, deliveries: Vec<Box<dyn Delivery>>) {
-        self.intake.receive_ended(max, deliveries.len());
+    fn accept(&mut self, deliveries: Vec<Box<dyn Delivery>>) {
         self.ended_receives += 1;
         self.groups.receive_ended(self.ended_receives);
         for delivery in deliveries {
@@ -186,8 +218,7 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
-    /// Begins the shutdown. Deliveries that wait behind their groups are released now, and again
-    /// after each later receive.
+    /// Begins the shutdown.
     pub(super) fn stop(&mut self) {
         self.is_stopping = true;
         self.give_back_waiting();
@@ -196,8 +227,13 @@ impl<H: Handler> Deliveries<H> {
     /// Cancels the handlers, and releases all deliveries that have no result.
     pub(super) fn abandon(&mut self) {
         self.context.abandon();
-        let ready = std::mem::take(&mut self.ready);
-        self.give_back(None, ready.into_iter().map(|ready| ready.delivery));
+        for name in self.groups.names() {
+            let waiting = self.groups.take_waiting_of(&name);
+            self.give_back_from(&name, waiting);
+        }
+        for ready in std::mem::take(&mut self.ready) {
+            self.give_back_ready(ready);
+        }
     }
 
     /// Waits for an event from a task, and applies the event. This method is cancel safe.
@@ -214,7 +250,6 @@ impl<H: Handler> Deliveries<H> {
         while let Ok(event) = self.events.try_recv() {
             self.apply(event, now);
         }
-        while self.tasks.try_join_next().is_some() {}
         self.settle_lost();
         let probes = self.breaker.advance(now);
         self.settle_held(probes, now);
@@ -228,7 +263,7 @@ impl<H: Handler> Deliveries<H> {
 
     /// Whether the breaker holds the deliveries that fail.
     fn holds_failures(&self) -> bool {
-        self.breaker.is_open() && !self.is_stopping
+        self.breaker.holds_failures() && !self.is_stopping
     }
 
     /// Whether every retry must be held during a stop, so that no open receive gets the message
@@ -253,7 +288,11 @@ impl<H: Handler> Deliveries<H> {
                 let ticket = self
                     .breaker
                     .start(delivery.received(), broker.retries_as_copies);
-                let task = self.task(delivery, group.map(Group::Handling));
+                let group = group.map(match broker.batches_groups {
+                    true => Group::Batched,
+                    false => Group::Handling,
+                });
+                let task = self.task(delivery, group);
                 self.spawn(task.handle(ticket, broker));
             }
         }
@@ -273,9 +312,51 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
+    /// Releases deliveries of a busy group. Those of a batch wait for its end.
+    fn give_back_from(&mut self, name: &str, deliveries: Vec<Box<dyn Delivery>>) {
+        match self.broker.batches_groups {
+            true => self.batches.releases(name).unhandled.extend(deliveries),
+            false => self.give_back(None, deliveries),
+        }
+    }
+
+    /// Releases a ready delivery, with the rest of its group.
+    fn give_back_ready(&mut self, Ready { group, delivery }: Ready) {
+        let Some(name) = group else {
+            return self.give_back(None, [delivery]);
+        };
+        let mut deliveries = vec![delivery];
+        deliveries.extend(self.groups.take_waiting_of(&name));
+        self.give_back_from(&name, deliveries);
+        self.continue_group(name);
+    }
+
+    /// Releases the deliveries that a shutdown need not wait for.
     fn give_back_waiting(&mut self) {
-        let waiting = self.groups.take_waiting();
-        self.give_back(None, waiting);
+        // A released message would be hidden from the open receives, and its locked group would
+        // pause. The shutdown waits for those receives anyway, so the groups continue until then.
+        if self.broker.locks_groups && self.intake.reserved() > 0 {
+            return;
+        }
+
+        for name in self.groups.names() {
+            let waiting = match self.broker.batches_groups {
+                true => self.groups.take_behind_last_attempts(&name),
+                false => self.groups.take_waiting_of(&name),
+            };
+            self.give_back_from(&name, waiting);
+        }
+
+        // Batches can bring more groups than there are handlers.
+        if self.broker.batches_groups {
+            let free = self.context.settings.concurrency.get() - self.handlers;
+            for ready in self.ready.split_off(free.min(self.ready.len())) {
+                match ready.delivery.received().is_last_attempt() {
+                    true => self.ready.push_back(ready),
+                    false => self.give_back_ready(ready),
+                }
+            }
+        }
     }
 
     fn task(&self, delivery: Box<dyn Delivery>, group: Option<Group>) -> Task<H> {
@@ -284,7 +365,7 @@ impl<H: Handler> Deliveries<H> {
 
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.active += 1;
-        self.tasks.spawn(task.in_current_span());
+        tokio::spawn(task.in_current_span());
     }
 
     fn apply(&mut self, event: Event, now: Instant) {
@@ -298,19 +379,71 @@ impl<H: Handler> Deliveries<H> {
         if let Some(settlement) = ended.settlement {
             self.streaks.handler_ended(settlement);
         }
-        let is_failure = matches!(ended.verdict, Verdict::Failure(_));
-        self.breaker.finish(ended.ticket, ended.verdict, now);
-        if !ended.has_group {
-            self.handlers -= 1;
-            self.intake.handler_freed(ended.ran, now);
-        }
-        let Some(retry) = ended.retry else {
-            return;
+        let others_succeed = match &ended.group {
+            Some(Group::Handling(name) | Group::Batched(name)) if self.broker.locks_groups => {
+                self.failed_groups.record(name, &ended.verdict)
+            }
+            _ => false,
         };
-        self.active -= 1;
+        self.breaker.finish(ended.ticket, ended.verdict, now);
+        if others_succeed {
+            self.breaker.probe_only();
+        }
+
+        self.active -= usize::from(ended.retry.is_some());
+        match ended.group {
+            Some(Group::Batched(name)) => return self.continue_batch(name, ended.retry),
+            Some(_) => {}
+            None => {
+                self.handlers -= 1;
+                self.intake.handler_freed(ended.ran, now);
+            }
+        }
+        if let Some(retry) = ended.retry {
+            self.hold_or_settle(retry);
+        }
+    }
+
+    /// Continues a batch after one of its handlers has ended, without waiting for the settlement.
+    fn continue_batch(&mut self, name: String, failed: Option<Retry>) {
+        self.handlers -= 1;
+        match failed {
+            None => self.batches.settlement_started(&name),
+            Some(mut retry) => {
+                // A failed last attempt is not redelivered, so handling others cannot overtake it.
+                let behind = match retry.received.is_last_attempt() {
+                    true => self.groups.take_behind_last_attempts(&name),
+                    false => self
+                        .groups
+                        .restart(&name, &retry.received, self.started_receives),
+                };
+                // From here on, the broker's lock keeps the group in order.
+                retry.group = None;
+                let releases = self.batches.releases(&name);
+                releases.failed.push(retry);
+                releases.unhandled.extend(behind);
+            }
+        }
+        self.continue_group(name);
+    }
+
+    /// Releases what is left of a batch, if its handlers and settlements have finished.
+    fn end_batch(&mut self, name: &str) {
+        if !self.groups.is_busy(name)
+            && let Some(releases) = self.batches.take_settled(name)
+        {
+            for mut retry in releases.failed {
+                retry.deduct_wait(Instant::now());
+                self.hold_or_settle(retry);
+            }
+            self.give_back(None, releases.unhandled);
+        }
+    }
+
+    fn hold_or_settle(&mut self, retry: Retry) {
         // Holding a failed delivery saves its remaining attempts. A last attempt has none left, so
         // the breaker does not hold it.
-        let is_protected = is_failure && !retry.received.is_last_attempt();
+        let is_protected = retry.is_failure && !retry.received.is_last_attempt();
         match is_protected && self.holds_failures() || self.holds_all_retries() {
             true => self.hold(retry),
             false => self.settle(retry),
@@ -381,6 +514,10 @@ impl<H: Handler> Deliveries<H> {
         let name = match done.group {
             None => return,
             Some(Group::Returning(name)) => return self.groups.release_finished(&name),
+            Some(Group::Batched(name)) => {
+                self.batches.settlement_ended(&name);
+                return self.end_batch(&name);
+            }
             Some(Group::Held(name)) => name,
             Some(Group::Handling(name)) => {
                 self.handlers -= 1;
@@ -406,5 +543,15 @@ impl<H: Handler> Deliveries<H> {
             // would be a duplicate.
             self.give_back(None, [delivery]);
         }
+        self.end_batch(&name);
+    }
+}
+
+/// Cancels the handlers of a dropped consumer. Its settlements continue, because their messages
+/// would otherwise be handled again.
+impl<H> Drop for Deliveries<H> {
+    fn drop(&mut self) {
+        self.events.close();
+        self.context.abandon();
     }
 }

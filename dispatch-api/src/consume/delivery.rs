@@ -98,8 +98,8 @@ pub trait Delivery: fmt::Debug + Send + 'static {
     /// Acknowledges the message, and lets the source delay the request briefly so that it can
     /// include other acks. Default: [`settle`](Self::settle) with `Ack`.
     ///
-    /// The [`Consumer`](super::Consumer) calls this for unordered subscriptions. Code that waits
-    /// for each ack before the next should call `ack` instead.
+    /// The [`Consumer`](super::Consumer) calls this for unordered subscriptions and for batches of
+    /// a group. Code that waits for each ack before the next should call `ack` instead.
     ///
     /// # Errors
     ///
@@ -213,12 +213,19 @@ struct Inner {
     is_last_attempt: bool,
     sent_at: Option<SystemTime>,
     lease: Lease,
-    /// Whether the circuit breaker ignores this delivery. All clones share the flag, so that the
-    /// consumer sees the value that the handler sets.
-    is_exempt: Arc<AtomicBool>,
+    marks: Arc<Marks>,
     /// Whether the consumer has already logged that this message was dropped. If so, a
     /// [`LogObserver`](super::LogObserver) must not log the drop again.
     is_drop_logged: bool,
+}
+
+/// What a handler leaves on its message. All clones share it, so that the consumer sees it.
+#[derive(Default)]
+struct Marks {
+    /// Whether the circuit breaker ignores this delivery.
+    is_exempt: AtomicBool,
+    /// Whether the latest read of the body failed. A handler may try several formats.
+    is_unreadable: AtomicBool,
 }
 
 impl Received {
@@ -236,7 +243,7 @@ impl Received {
                 is_last_attempt: false,
                 sent_at: None,
                 lease,
-                is_exempt: Arc::default(),
+                marks: Arc::default(),
                 is_drop_logged: false,
             }),
         }
@@ -292,6 +299,7 @@ impl Received {
     /// also unwrap the message format.
     #[must_use]
     pub fn body(&self) -> &Bytes {
+        self.set_unreadable(false);
         &self.inner.body
     }
 
@@ -347,7 +355,16 @@ impl Received {
     ///
     /// Fails if the body is not a valid message.
     pub fn message(&self) -> Result<Message<'_>, DecodeError> {
-        Message::decode(&self.inner.body)
+        Message::decode(self.body()).inspect_err(|_| self.set_unreadable(true))
+    }
+
+    pub(super) fn set_unreadable(&self, is_unreadable: bool) {
+        let mark = &self.inner.marks.is_unreadable;
+        mark.store(is_unreadable, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_unreadable(&self) -> bool {
+        self.inner.marks.is_unreadable.load(Ordering::Relaxed)
     }
 
     /// Makes the [circuit breaker](super::Consumer#circuit-breaker) ignore the result of this
@@ -357,13 +374,13 @@ impl Received {
     /// deliberate retry, a message that it cannot decode, or one that it skips. The delivery still
     /// counts as an attempt.
     pub fn exempt_from_breaker(&self) {
-        self.inner.is_exempt.store(true, Ordering::Relaxed);
+        self.inner.marks.is_exempt.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the handler exempted this delivery from the circuit breaker, and clears the
     /// flag. A source may redeliver a clone of this value, which must not inherit the exemption.
     pub(super) fn take_exemption(&self) -> bool {
-        self.inner.is_exempt.swap(false, Ordering::Relaxed)
+        self.inner.marks.is_exempt.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn mark_drop_as_logged(&mut self) {

@@ -23,6 +23,9 @@ use crate::stop::Stop;
 
 /// The longest wait of a receive with [`ConsumerSettings::until_empty`].
 const UNTIL_EMPTY_WAIT: Duration = Duration::from_secs(2);
+/// The number of empty responses in a row that show an empty queue. SQS can return one although it
+/// has messages.
+const EMPTY_RESPONSES: usize = 2;
 
 /// The result of a receive, with its start time and requested size.
 struct Response {
@@ -58,8 +61,9 @@ pub(super) struct Driver<H> {
     phase: Phase,
     /// The subscription failed, and must be replaced before the next receive.
     is_stale: bool,
-    /// A receive has shown that the queue is empty, and no message has arrived since.
-    is_empty: bool,
+    /// With `until_empty`, the empty responses since the last message that no unfinished delivery
+    /// explains.
+    empty_responses: usize,
     /// The health that was last reported to the observer.
     health: ConsumerHealth,
     deliveries: Deliveries<H>,
@@ -86,7 +90,7 @@ impl<H: Handler> Driver<H> {
             outage,
             phase: Phase::Running,
             is_stale: false,
-            is_empty: false,
+            empty_responses: 0,
             health: ConsumerHealth::NotConsuming,
             receiving: FuturesUnordered::new(),
             opening: FuturesUnordered::new(),
@@ -104,8 +108,7 @@ impl<H: Handler> Driver<H> {
             let due = self.deliveries.advance(now);
             self.report_health();
             let next_receive = self.start_receives(now);
-            let is_ending = self.phase != Phase::Running || self.is_empty;
-            if is_ending && self.receiving.is_empty() && self.deliveries.are_finished() {
+            if self.is_ending() && self.receiving.is_empty() && self.deliveries.are_finished() {
                 break;
             }
             let wake_at = [deadline, due, next_receive].into_iter().flatten().min();
@@ -131,6 +134,10 @@ impl<H: Handler> Driver<H> {
         self.outage.set_consuming(false);
         self.report_health();
         self.deliveries.tally.report
+    }
+
+    fn is_ending(&self) -> bool {
+        self.phase != Phase::Running || self.empty_responses >= EMPTY_RESPONSES
     }
 
     fn opened(&mut self) {
@@ -188,7 +195,7 @@ impl<H: Handler> Driver<H> {
     /// Starts the receives that can start, or opens the source again. Returns the time at which to
     /// try again, or `None` if only an event can make further progress possible.
     fn start_receives(&mut self, now: Instant) -> Option<Instant> {
-        if self.phase != Phase::Running || self.is_empty {
+        if self.is_ending() {
             return None;
         }
         if now < self.outage.not_before {
@@ -236,7 +243,7 @@ impl<H: Handler> Driver<H> {
                 self.deliveries.tally.report.failed_receives += 1;
                 self.is_stale |= self.origin.is_some() && is_lasting(&error);
                 self.outage.receive_failed(began, &error);
-                return self.deliveries.receive_ended(max, Vec::new());
+                return self.deliveries.receive_failed(max);
             }
         };
         self.outage.received(began);
@@ -244,12 +251,14 @@ impl<H: Handler> Driver<H> {
             // A source that responds at once must not be polled in a busy loop.
             let earliest = began + self.settings.pause;
             self.outage.not_before = self.outage.not_before.max(earliest);
-            self.is_empty |= self.settings.until_empty
+            let seems_empty = self.settings.until_empty
                 && self.deliveries.are_finished()
                 && self.deliveries.tally.were_all_due(began);
+            self.empty_responses += usize::from(seems_empty);
         } else {
-            self.is_empty = false;
+            self.empty_responses = 0;
         }
-        self.deliveries.receive_ended(max, deliveries);
+        self.deliveries
+            .receive_ended(max, deliveries, began.elapsed());
     }
 }

@@ -57,11 +57,13 @@ where
     R: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send,
 {
     async fn handle(&self, received: Received) -> Settlement {
+        received.set_unreadable(false);
         let Err(error) = self.function.clone()(received.clone()).await else {
             return Settlement::Ack;
         };
-        // A message that cannot be read says nothing about the services behind the handler.
-        if error.is::<PayloadError>() || error.is::<DecodeError>() {
+        // A message that cannot be read says nothing about the services behind the handler. A
+        // wrapper such as `anyhow` hides the error's type, so the message records a failed read.
+        if received.is_unreadable() || error.is::<PayloadError>() || error.is::<DecodeError>() {
             received.exempt_from_breaker();
         }
         self.log(&received, &*error);

@@ -171,10 +171,27 @@ impl Groups {
         waiting.map(|waiting| waiting.delivery).collect()
     }
 
-    /// Takes all waiting deliveries, in order within each group. The groups stay busy.
-    pub(super) fn take_waiting(&mut self) -> Vec<Box<dyn Delivery>> {
-        let busy = self.busy.values_mut();
-        let waiting = busy.flat_map(|busy| std::mem::take(&mut busy.waiting));
-        waiting.map(|waiting| waiting.delivery).collect()
+    /// Takes the deliveries that wait in one group behind all of its last attempts, which a release
+    /// would dead-letter. The group stays busy.
+    pub(super) fn take_behind_last_attempts(&mut self, group: &str) -> Vec<Box<dyn Delivery>> {
+        let Some(Busy { waiting, .. }) = self.busy.get_mut(group) else {
+            return Vec::new();
+        };
+        let last = waiting
+            .iter()
+            .rposition(|it| it.delivery.received().is_last_attempt());
+        let behind = waiting.drain(last.map_or(0, |index| index + 1)..);
+        behind.map(|waiting| waiting.delivery).collect()
+    }
+
+    pub(super) fn is_busy(&self, group: &str) -> bool {
+        self.busy.contains_key(group)
+    }
+
+    /// Returns the names of the busy groups, sorted so that a seeded run can be reproduced.
+    pub(super) fn names(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.busy.keys().cloned());
+        names.sort_unstable();
+        names
     }
 }

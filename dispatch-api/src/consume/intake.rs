@@ -6,16 +6,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::source::Subscription;
+use super::source::{Broker, Subscription};
 
 /// The maximum number of open receives.
 const MAX_WINDOW: usize = 64;
 
 /// Under a backlog, a free handler waits for other handlers to become free, so that one receive can
 /// request more messages. The handler waits for this long, plus the duration of its last run
-/// divided by [`IDLE_DIVISOR`].
+/// divided by [`IDLE_DIVISOR`], and for [`MAX_IDLE`] at most.
 const MIN_IDLE: Duration = Duration::from_millis(2);
 const IDLE_DIVISOR: u32 = 8;
+const MAX_IDLE: Duration = Duration::from_secs(1);
+
+/// A response is prompt if it takes at most two round trips plus this time.
+const PROMPT_MARGIN: Duration = Duration::from_millis(20);
+/// The round trip that is assumed until a response is faster. On a quiet queue every poll waits, so
+/// even the fastest response says nothing about the network.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 
 /// When the next receive can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +35,8 @@ pub(super) enum Next {
     Later,
 }
 
-/// The open receives. Each reserves a handler for every message that it may return.
+/// The open receives. Each reserves a handler for every message that it may return, or one handler
+/// for a batch, which may consist of a single group.
 #[derive(Debug)]
 pub(super) struct Intake {
     /// The size of a full receive, or `None` if the subscription allows only one receive at a time.
@@ -36,6 +44,10 @@ pub(super) struct Intake {
     /// Whether the subscription is ordered. A handler of an ordered subscription has already waited
     /// for its settlement, so it does not also wait for a fuller receive.
     is_ordered: bool,
+    /// The size of a receive, if groups are handled in batches.
+    batch: Option<NonZeroUsize>,
+    /// The duration of the fastest receive that returned messages.
+    round_trip: Duration,
     /// The number of receives that may be open.
     window: usize,
     open: usize,
@@ -57,6 +69,8 @@ impl Intake {
         Self {
             full: max.or(single).map(|max| max.min(concurrency)),
             is_ordered,
+            batch: max.filter(|_| Broker::of(subscription).batches_groups),
+            round_trip: MAX_ROUND_TRIP,
             window: 1,
             open: 0,
             reserved: 0,
@@ -70,9 +84,15 @@ impl Intake {
         self.reserved
     }
 
-    /// Returns when a receive can start, if there is room for `room` messages, including the
-    /// reserved ones.
+    /// Returns when a receive can start, if `room` handlers are free, including the reserved ones.
     pub(super) fn next(&mut self, room: usize, now: Instant) -> Next {
+        if let Some(batch) = self.batch {
+            return match self.open < room.min(self.window) {
+                true => Next::Receive(batch),
+                false => Next::Later,
+            };
+        }
+
         let Some(free) = NonZeroUsize::new(room.saturating_sub(self.reserved)) else {
             return Next::Later;
         };
@@ -91,7 +111,7 @@ impl Intake {
 
     /// Records the end of a handler that ran for `ran`.
     pub(super) fn handler_freed(&mut self, ran: Duration, now: Instant) {
-        let until = now + MIN_IDLE + ran / IDLE_DIVISOR;
+        let until = now + MAX_IDLE.min(MIN_IDLE + ran / IDLE_DIVISOR);
         self.idle_until = Some(self.idle_until.map_or(until, |other| other.min(until)));
     }
 
@@ -101,17 +121,34 @@ impl Intake {
         self.idle_until = None;
     }
 
-    /// Records the end of a receive. A failed one has received no messages.
-    pub(super) fn receive_ended(&mut self, max: NonZeroUsize, received: usize) {
+    /// Records a response with `received` messages, which arrived after `took`.
+    pub(super) fn receive_ended(&mut self, max: NonZeroUsize, received: usize, took: Duration) {
+        self.close(max, received);
+        if received == 0 {
+            self.window = 1;
+            return;
+        }
+
+        // SQS can return a short response even under a backlog, so only the time shows whether a
+        // poll had to wait. A full batch can be slow because of its size.
+        self.round_trip = self.round_trip.min(took);
+        let is_prompt = took <= 2 * self.round_trip + PROMPT_MARGIN;
+        self.window = match is_prompt || self.has_backlog && received > 1 {
+            true => MAX_WINDOW.min(self.window + 1),
+            false => (self.window - 1).max(1),
+        };
+    }
+
+    /// Records a failed receive, and leaves room to replace it: if its response was lost, its
+    /// groups stay locked until it is repeated. If all receives fail, one replaces them.
+    pub(super) fn receive_failed(&mut self, max: NonZeroUsize) {
+        self.close(max, 0);
+        self.window = self.open + 1;
+    }
+
+    fn close(&mut self, max: NonZeroUsize, received: usize) {
         self.open -= 1;
         self.reserved -= max.get();
         self.has_backlog = received >= max.get();
-        self.window = match received {
-            0 => 1,
-            _ if self.has_backlog => MAX_WINDOW.min(self.window + 1),
-            // SQS can return a short response even under a backlog, so a short response shrinks the
-            // window by only one.
-            _ => (self.window - 1).max(1),
-        };
     }
 }

@@ -1,11 +1,13 @@
 //! Consuming messages: queue sources, deliveries, and a consumer that runs a handler.
 
+mod batches;
 mod breaker;
 mod consumer;
 mod deliveries;
 mod delivery;
 mod driver;
 mod error;
+mod failed_groups;
 mod fallible;
 mod groups;
 mod handler;

@@ -46,7 +46,7 @@ impl Received {
         // A payload in the raw format can itself look like a message, and must not be unwrapped. In
         // that case the id in the body differs from the attribute `ankusa_id`.
         let is_own = |id: &str| self.attribute("ankusa_id").is_none_or(|own| own == id);
-        match self.message() {
+        let payload = match self.message() {
             Ok(message) if is_own(&message.id) => match message.content {
                 Content::Inline(payload) => Ok(payload),
                 Content::Claim(_) => Err(PayloadError::ClaimCheck),
@@ -55,7 +55,8 @@ impl Received {
                 Err(PayloadError::Corrupt(error))
             }
             Ok(_) | Err(_) => Ok(self.body().clone()),
-        }
+        };
+        payload.inspect_err(|_| self.set_unreadable(true))
     }
 
     /// Deserializes the [payload](Self::payload) from JSON.
@@ -64,7 +65,9 @@ impl Received {
     ///
     /// Fails if there is no payload, or it is not JSON of this type.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        serde_json::from_slice(&self.payload()?).map_err(|error| PayloadError::Json {
+        let read = serde_json::from_slice(&self.payload()?);
+        self.set_unreadable(read.is_err());
+        read.map_err(|error| PayloadError::Json {
             expected: std::any::type_name::<T>(),
             cause: cause_of(&error),
             line: error.line(),

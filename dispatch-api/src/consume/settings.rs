@@ -8,19 +8,24 @@ use super::delivery::{Received, Settlement};
 use crate::rate_limit::RateLimit;
 use crate::retry::{Draw, exponential, jittered};
 
+const DEFAULT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RECOMMENDED_RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// A message's attempts should outlast an outage of this length.
+const SHORT_OUTAGE: Duration = Duration::from_secs(60);
+
 /// The settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerSettings {
     /// The maximum number of handlers that run at once. A settlement does not count, unless its
-    /// delivery belongs to an ordered group. Default 8.
+    /// delivery belongs to an ordered group that is not handled in batches. Default 8.
     pub concurrency: NonZeroUsize,
     /// How long a handler may run. It is then cancelled, and its delivery is retried later. Default
     /// 5 minutes; `Duration::MAX` means no limit.
     pub handler_timeout: Duration,
     /// Whether to stop once the source is empty. Default false.
     ///
-    /// The source counts as empty when a receive returns nothing, and that receive began after the
+    /// The source counts as empty when two receives in a row return nothing, and began after the
     /// last settlement and after this run's retry delays of up to a minute had elapsed. Each
     /// receive [waits](super::Subscription::limit_wait) for at most two seconds. The consumer also
     /// waits for the deliveries that its circuit breaker holds.
@@ -31,8 +36,8 @@ pub struct ConsumerSettings {
     /// The maximum backoff after failed receives, even if the broker requests a longer one. Default
     /// 30 s.
     pub max_pause: Duration,
-    /// The delay before a message is redelivered after its handler panicked or timed out. It
-    /// doubles with each delivery up to [`max_retry_pause`](ConsumerSettings::max_retry_pause),
+    /// The delay before a message is redelivered after its handler failed, panicked or timed out.
+    /// It doubles with each delivery up to [`max_retry_pause`](ConsumerSettings::max_retry_pause),
     /// with up to 20% jitter. Default 1 s.
     pub retry_pause: Duration,
     /// The maximum delay before such a redelivery. Default 15 minutes.
@@ -72,6 +77,25 @@ impl ConsumerSettings {
         let draw = Draw::new(hasher.finish() as f64 / u64::MAX as f64);
         Settlement::RetryAfter(jittered(pause, draw).min(self.max_retry_pause))
     }
+
+    /// Warns if a short outage would use up `max_attempts` with the default retry delay.
+    pub(super) fn warn_of_short_retries(&self, max_attempts: u32) {
+        // The delay doubles, so all delays together are this multiple of the first.
+        let multiple = 2_u32.saturating_pow(max_attempts.saturating_sub(1)) - 1;
+        let total = DEFAULT_RETRY_PAUSE * multiple;
+        if self.retry_pause != DEFAULT_RETRY_PAUSE || total.is_zero() || total >= SHORT_OUTAGE {
+            return;
+        }
+
+        let pause = RECOMMENDED_RETRY_PAUSE.max(SHORT_OUTAGE / multiple);
+        tracing::warn!(
+            "with the default retry delay, a failing message uses up its {max_attempts} attempts in \
+             about {} s: to outlast an outage, set retry_pause to {} s (retry_pause_ms = {})",
+            total.as_secs(),
+            pause.as_secs(),
+            pause.as_millis(),
+        );
+    }
 }
 
 impl Default for ConsumerSettings {
@@ -82,7 +106,7 @@ impl Default for ConsumerSettings {
             until_empty: false,
             pause: Duration::from_millis(200),
             max_pause: Duration::from_secs(30),
-            retry_pause: Duration::from_secs(1),
+            retry_pause: DEFAULT_RETRY_PAUSE,
             max_retry_pause: Duration::from_secs(900),
             breaker_limit: Duration::ZERO,
             rate_limit: None,

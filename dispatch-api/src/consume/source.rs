@@ -109,6 +109,20 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether a consumer handles the groups of this subscription
+    /// [in batches](super::Consumer#batches-of-a-group). It applies only to an ordered subscription
+    /// that [locks groups](Self::locks_groups) and has a [limit per receive](Self::max_receive).
+    /// Default: false.
+    fn batches_groups(&self) -> bool {
+        false
+    }
+
+    /// Returns the number of deliveries after which the broker dead-letters a message, if there is
+    /// a known limit. A consumer warns if its retry delay is too short for it. Default: `None`.
+    fn attempt_limit(&self) -> Option<u32> {
+        None
+    }
+
     /// Whether a retry is a copy of the message, which goes behind the later messages of its group.
     /// Default: false.
     ///
@@ -162,6 +176,7 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
 pub(super) struct Broker {
     pub(super) is_ordered: bool,
     pub(super) locks_groups: bool,
+    pub(super) batches_groups: bool,
     pub(super) retries_as_copies: bool,
     /// The source implements `receives_singly` but not `max_receive`, so it probably lacks
     /// `begin_shutdown` too. During a stop, the consumer then holds retries until the open receives
@@ -174,6 +189,10 @@ impl Broker {
         Self {
             is_ordered: subscription.is_ordered(),
             locks_groups: subscription.locks_groups(),
+            batches_groups: subscription.batches_groups()
+                && subscription.is_ordered()
+                && subscription.locks_groups()
+                && subscription.max_receive().is_some(),
             retries_as_copies: subscription.retries_as_copies(),
             needs_stop_guard: subscription.receives_singly()
                 && subscription.max_receive().is_none(),

@@ -19,7 +19,8 @@ use super::settings::ConsumerSettings;
 use super::source::Broker;
 use crate::sink::catch_recorder_panic;
 
-/// The time that a settlement may take after the shutdown deadline.
+/// The time that a settlement may take after the shutdown deadline, or after the consumer is
+/// dropped.
 const LAST_SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason for a settlement: the handler's result, or a release.
@@ -33,10 +34,13 @@ pub(super) enum Disposition {
 }
 
 /// The relation of a delivery to its ordered group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Group {
     /// The delivery keeps the group busy, and occupies a handler until it is settled.
     Handling(String),
+    /// The delivery keeps the group busy only while its handler runs. The group's releases wait for
+    /// its settlement.
+    Batched(String),
     /// The delivery keeps the group busy, but its handler is free again.
     Held(String),
     /// The delivery is being released, and the group waits for the release to finish.
@@ -56,7 +60,7 @@ pub(super) struct HandlerEnded {
     /// `None` if the handler was cancelled at the shutdown deadline.
     pub(super) settlement: Option<Settlement>,
     pub(super) ran: Duration,
-    pub(super) has_group: bool,
+    pub(super) group: Option<Group>,
     /// Set if the message is to be retried. The task then ends without settling it, because the
     /// loop may hold the delivery.
     pub(super) retry: Option<Retry>,
@@ -77,21 +81,24 @@ impl Done {
     }
 }
 
-/// An unsettled delivery whose handler has chosen a retry.
+/// An unsettled delivery whose handler has chosen a retry or, in a batch, a dead letter.
 pub(super) struct Retry {
     delivery: Box<dyn Delivery>,
     pub(super) received: Received,
     pub(super) group: Option<Group>,
+    /// Whether the circuit breaker counts the result as a failure.
+    pub(super) is_failure: bool,
     settlement: Settlement,
-    chosen_at: Instant,
+    delayed_from: Instant,
 }
 
 impl Retry {
-    /// Shortens the retry's delay by the time since the handler chose it.
+    /// Shortens the retry's delay by the part that has elapsed.
     pub(super) fn deduct_wait(&mut self, now: Instant) {
         if let Settlement::RetryAfter(delay) = &mut self.settlement {
-            *delay = delay.saturating_sub(now.saturating_duration_since(self.chosen_at));
+            *delay = delay.saturating_sub(now.saturating_duration_since(self.delayed_from));
         }
+        self.delayed_from = now;
     }
 
     pub(super) async fn settle<H: Handler>(
@@ -123,6 +130,14 @@ pub(super) struct Context<H> {
     abandoned: Notify,
 }
 
+impl<H> Context<H> {
+    /// Cancels the handlers, and starts the timeout of the settlements.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+        self.abandoned.notify_waiters();
+    }
+}
+
 impl<H: Handler> Context<H> {
     pub(super) fn new(
         handler: H,
@@ -142,12 +157,6 @@ impl<H: Handler> Context<H> {
         }
     }
 
-    /// Cancels the handlers, and starts the timeout of the settlements.
-    pub(super) fn abandon(&self) {
-        self.is_abandoned.store(true, Ordering::SeqCst);
-        self.abandoned.notify_waiters();
-    }
-
     pub(super) fn is_abandoned(&self) -> bool {
         self.is_abandoned.load(Ordering::SeqCst)
     }
@@ -159,8 +168,12 @@ impl<H: Handler> Context<H> {
         }
     }
 
+    fn is_consumer_dropped(&self) -> bool {
+        self.events.is_closed()
+    }
+
     fn report(&self, event: Event) {
-        // Sending fails only if the consumer's loop was dropped, which also aborts this task.
+        // Sending fails only if the consumer's loop was dropped.
         let _ = self.events.send(event);
     }
 
@@ -206,6 +219,10 @@ impl<H: Handler> Task<H> {
     /// Runs the handler, and settles the delivery with its result unless that is a retry.
     pub(super) async fn handle(self, ticket: Ticket, broker: Broker) {
         let (context, received) = (&*self.context, &self.received);
+        if context.is_consumer_dropped() {
+            return;
+        }
+
         let began = Instant::now();
         let handling = async {
             tokio::select! {
@@ -218,30 +235,40 @@ impl<H: Handler> Task<H> {
         let settlement = AssertUnwindSafe(handling).catch_unwind().await;
         let settlement =
             settlement.unwrap_or_else(|_| Some(context.settings.retry_later(received)));
+        if settlement.is_none() && context.is_consumer_dropped() {
+            return;
+        }
+
         let now = Instant::now();
         let mut ended = HandlerEnded {
             ticket,
             verdict: verdict(received, settlement, broker),
             settlement,
             ran: now - began,
-            has_group: self.group.is_some(),
+            group: self.group.clone(),
             retry: None,
         };
-        if let Some(settlement) = settlement.filter(|it| it.brings_it_back()) {
+        let is_batched = matches!(self.group, Some(Group::Batched(_)));
+        let is_release = |it: &Settlement| {
+            it.brings_it_back() || is_batched && received.is_dead_lettered_by(*it)
+        };
+        if let Some(settlement) = settlement.filter(is_release) {
             ended.retry = Some(Retry {
                 delivery: self.delivery,
                 received: self.received,
                 group: self.group,
                 settlement,
-                chosen_at: now,
+                is_failure: matches!(ended.verdict, Verdict::Failure(_)),
+                delayed_from: now,
             });
             return self.context.report(Event::HandlerEnded(ended));
         }
+
         context.report(Event::HandlerEnded(ended));
         let disposition = settlement.map_or(Disposition::Abandoned, |_| Disposition::Handled);
         let settlement = settlement.unwrap_or(Settlement::Retry);
-        // A deferred ack would delay the later messages of its group.
-        self.settle(disposition, settlement, !broker.is_ordered)
+        // Outside a batch, a deferred ack would delay the later messages of its group.
+        self.settle(disposition, settlement, is_batched || !broker.is_ordered)
             .await;
     }
 

@@ -33,6 +33,7 @@ const SOURCE: &str = "webhooks";
 /// Senders commonly wait for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -163,7 +164,8 @@ async fn swap(
 }
 
 async fn consume(queue: BuiltSource, stop: Stop) -> Result<()> {
-    let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
+    let consumer =
+        Consumer::new(ConsumerSettings::default().with_breaker()).retry_pause(RETRY_PAUSE);
     let running = consumer.run_until(queue, handle, stop.requested());
     let report = running.await.context("consumer")?;
     tracing::info!(?report, "the consumer has stopped");

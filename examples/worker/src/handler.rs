@@ -58,6 +58,7 @@ impl Worker {
             claim_timeout,
         );
         let Ok(loaded) = timeout(settings.handler_timeout, loading).await else {
+            received.exempt_from_breaker();
             self.reporter.handler_timed_out(&received);
             return settings.retry_later(&received);
         };
@@ -95,10 +96,12 @@ impl Worker {
     }
 
     fn retry_unloaded(&self, received: &Received, error: InputError) -> Settlement {
+        // The command did not run, so this is no evidence of an outage behind it.
+        received.exempt_from_breaker();
+
         let settings = &self.source.settings;
         match error {
             InputError::Undecodable(text) => {
-                received.exempt_from_breaker();
                 self.reporter.note(received, "undecodable", text);
                 settings.retry_later(received)
             }
@@ -106,7 +109,7 @@ impl Worker {
                 self.reporter.note(received, "body_lost", text);
                 settings.retry_later(received)
             }
-            // Small bodies still succeed, so the breaker does not protect this message's attempts.
+            // Only the delay protects this message's attempts while the store is down.
             InputError::BodyUnavailable(text) => {
                 self.reporter.note(received, "body_unavailable", text);
                 Settlement::RetryAfter(settings.max_retry_pause)

@@ -1,7 +1,7 @@
 //! A received message, and the request that each settlement becomes.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -26,6 +26,9 @@ pub(super) struct SettleContext {
     /// How long a message stays hidden after it is released unhandled. If nonzero, it outlasts
     /// concurrent long polls, each of which could receive the message and use up an attempt.
     pub(super) hidden_when_given_back: Duration,
+    /// Gives every settlement the same jitter, so that those of a failed request also share its
+    /// retries.
+    pub(super) jitter_seed: u64,
     /// Runs the polls and extensions, until the subscription and its last delivery are dropped.
     pub(super) _thread: RuntimeThread,
 }
@@ -39,15 +42,30 @@ impl SettleContext {
     }
 }
 
+/// Shared by the messages of one FIFO response until their settlements begin. The last one sends
+/// the deferred acks, because SQS delivers no more of their groups before they are deleted.
+pub(super) struct FifoBatch(pub(super) Arc<SettleContext>);
+
+impl Drop for FifoBatch {
+    fn drop(&mut self) {
+        self.0.settler.send_deferred();
+    }
+}
+
 /// A received message, whose lease is extended until it is settled or dropped.
 pub(super) struct SqsDelivery {
     pub(super) context: Arc<SettleContext>,
     pub(super) received: Received,
     pub(super) receipt_handle: Arc<str>,
     pub(super) timeout: VisibilityTimeout,
+    pub(super) batch: Mutex<Option<Arc<FifoBatch>>>,
 }
 
 impl SqsDelivery {
+    fn leave_batch(&self) {
+        *self.batch.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// Returns the visibility timeout, in seconds, that implements `settlement`, or `None` if the
     /// message is to be deleted.
     fn visibility_timeout(&self, settlement: Settlement) -> Option<u64> {
@@ -114,11 +132,17 @@ impl SqsDelivery {
             visibility_timeout: self.visibility_timeout(settlement),
         };
         let is_delete = change.visibility_timeout.is_none();
-        let (until, services) = (self.received.lease().until(), &settler.queue.api.services);
+        let until = self.received.lease().until();
+        let services = settler.queue.api.services.clone();
+        let services = services.with_seed(self.context.jitter_seed);
         // An ack waits only while there are other messages that could join it.
-        let may_wait = || may_defer && is_ours && !visibility.is_idle();
+        let may_wait = || {
+            // This runs once the change is queued, so the end of the batch sends it too.
+            self.leave_batch();
+            may_defer && is_ours && !visibility.is_idle()
+        };
         let settle = || settler.settle(&change, may_wait);
-        let settled = repeat_settlement(until, services, is_delete, settle).await;
+        let settled = repeat_settlement(until, &services, is_delete, settle).await;
         settled.map_err(|error| match is_receipt_handle_gone(&error) {
             true => SettleError::Lost(Some(error.into())),
             false => error.into(),

@@ -3,6 +3,7 @@
 mod api;
 mod attempt_ids;
 mod delivery;
+mod options;
 mod redrive;
 mod settler;
 mod subscription;
@@ -15,10 +16,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::plugin::{HostServices, Problems, read_options};
+use dispatch_api::plugin::{HostServices, Problems};
 use serde_json::{Value, json};
 
 use self::api::SqsApi;
+use self::options::SourceOptions;
 use self::redrive::{AttemptLimit, RedrivePolicy, SourceQueue};
 use self::subscription::{OpenedQueue, RECEIVE_MARGIN, SqsSubscription};
 use crate::client::Client;
@@ -97,7 +99,7 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 ///
 /// SQS counts every receive of a message as an attempt. A FIFO queue with a redrive policy is
 /// therefore read one message per request, so that a failing message does not use up the attempts
-/// of the messages behind it.
+/// of the messages behind it. [`SqsQueue::fifo_batches`] lifts this limit.
 ///
 /// You can consume a queue without the permission `sqs:GetQueueAttributes` if you set
 /// `visibility_ms` and declare no policy. Because the queue's policy is then unknown, the source
@@ -129,6 +131,7 @@ pub struct SqsQueue {
     config: Arc<QueueConfig>,
     client: Client,
     services: HostServices,
+    fifo_batches: bool,
 }
 
 impl SqsQueue {
@@ -177,20 +180,41 @@ impl SqsQueue {
     /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let options: QueueOptions = read_options(options, &mut problems);
-        let config = options.check(services, problems)?;
+        let options = SourceOptions::read(options, &mut problems);
+        let config = options.queue.check(services, problems)?;
         Ok(Self {
             client: Client::new(&config.connection, services)?,
             config: Arc::new(config),
             services: services.clone(),
+            fifo_batches: options.fifo_batches,
         })
+    }
+
+    /// Sets whether a FIFO queue is consumed in batches, which is several times faster and cheaper.
+    /// The configuration key has the same name. Default: false.
+    ///
+    /// Each receive then takes up to ten messages, even with a redrive policy. A
+    /// [`Consumer`](dispatch_api::consume::Consumer#batches-of-a-group) still handles a group in
+    /// order, but does not wait for each delete. Deletes share requests, whatever
+    /// `batch_settlement` says, and wait for at most a second or a quarter of the visibility
+    /// timeout.
+    ///
+    /// In return, a crash repeats up to ten messages of a group, and a failing message uses
+    /// attempts of those behind it. They are still handled on their last attempt, unless that meets
+    /// a crash, a lost response or the deadline of a shutdown.
+    ///
+    /// The setting has no effect on a standard queue, or if the redrive policy cannot be read.
+    #[must_use]
+    pub fn fifo_batches(mut self, in_batches: bool) -> Self {
+        self.fifo_batches = in_batches;
+        self
     }
 
     /// Returns the JSON schema of the options, whose descriptions are their reference
     /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
-        schemars::schema_for!(QueueOptions).to_value()
+        schemars::schema_for!(SourceOptions).to_value()
     }
 
     /// Returns the queue's name.
@@ -320,6 +344,9 @@ impl Source for SqsQueue {
             client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),
             ..api.clone()
         };
+        // Without the policy, the consumer cannot tell which messages a release would dead-letter.
+        let batches_groups =
+            self.fifo_batches && self.is_fifo() && attempt_limit != AttemptLimit::Unknown;
         Ok(Arc::new(SqsSubscription::new(OpenedQueue {
             name: name.to_owned(),
             url: url.into(),
@@ -328,7 +355,8 @@ impl Source for SqsQueue {
             attempt_limit,
             receiving,
             api,
-            settles_in_batches: self.config.batch_settlement,
+            settles_in_batches: self.config.batch_settlement || batches_groups,
+            batches_groups,
         })?))
     }
 
@@ -359,6 +387,7 @@ impl fmt::Debug for SqsQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SqsQueue")
             .field("config", &self.config)
+            .field("fifo_batches", &self.fifo_batches)
             .finish_non_exhaustive()
     }
 }

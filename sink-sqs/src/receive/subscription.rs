@@ -1,6 +1,6 @@
 //! An open subscription, which polls with `ReceiveMessage` and verifies the messages.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, num::NonZeroUsize};
 
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::api::SqsApi;
 use super::attempt_ids::{OpenAttempt, ReceiveAttemptIds};
-use super::delivery::{SettleContext, SqsDelivery};
+use super::delivery::{FifoBatch, SettleContext, SqsDelivery};
 use super::redrive::AttemptLimit;
 use super::settler::{QueueCalls, Settler};
 use super::visibility::VisibilityExtender;
@@ -39,6 +39,7 @@ pub(super) struct OpenedQueue {
     pub(super) receiving: SqsApi,
     pub(super) api: SqsApi,
     pub(super) settles_in_batches: bool,
+    pub(super) batches_groups: bool,
 }
 
 #[derive(Debug)]
@@ -76,7 +77,8 @@ impl SqsSubscription {
         let is_fifo = queue.name.ends_with(".fifo");
         // Every receive counts as an attempt. If a group's messages were received together, a
         // poison message would use up the attempts of those behind it.
-        let is_single = is_fifo && queue.attempt_limit != AttemptLimit::Unlimited;
+        let is_single =
+            is_fifo && !queue.batches_groups && queue.attempt_limit != AttemptLimit::Unlimited;
         let settling = SettleContext {
             visibility: VisibilityExtender::new(calls.clone(), queue.visibility_timeout, telemetry),
             settler: Settler::new(calls, queue.settles_in_batches, queue.visibility_timeout),
@@ -85,6 +87,13 @@ impl SqsSubscription {
                 true => queue.wait + Duration::from_secs(1),
                 false => Duration::ZERO,
             },
+            jitter_seed: queue
+                .api
+                .services
+                .draw()
+                .of(Duration::from_secs(1))
+                .subsec_nanos()
+                .into(),
             _thread: thread,
         };
         let receiver = Arc::new(MessageReceiver {
@@ -115,6 +124,17 @@ impl Subscription for SqsSubscription {
 
     fn is_ordered(&self) -> bool {
         self.receiver.attempt_ids.is_some()
+    }
+
+    fn batches_groups(&self) -> bool {
+        self.receiver.queue.batches_groups
+    }
+
+    fn attempt_limit(&self) -> Option<u32> {
+        match self.receiver.queue.attempt_limit {
+            AttemptLimit::Max(attempts) => Some(attempts),
+            AttemptLimit::Unlimited | AttemptLimit::Unknown => None,
+        }
     }
 
     fn receives_singly(&self) -> bool {
@@ -176,11 +196,15 @@ impl MessageReceiver {
             }
         };
         let is_empty = messages.is_empty();
+        let batch = (queue.batches_groups && !is_empty)
+            .then(|| Arc::new(FifoBatch(Arc::clone(&self.settling))));
         let mut deliveries: Vec<Box<dyn Delivery>> = Vec::with_capacity(messages.len());
         for message in messages {
             let id = message.message_id.clone().unwrap_or_default();
             match VerifiedMessage::new(message) {
-                Ok(message) => deliveries.push(Box::new(self.delivery(message, asked))),
+                Ok(message) => {
+                    deliveries.push(Box::new(self.delivery(message, asked, batch.clone())));
+                }
                 // Leave a corrupt message unsettled. It reappears after its visibility timeout, and
                 // a redrive policy eventually dead-letters it.
                 Err(code) => telemetry.damaged(&id, code),
@@ -193,7 +217,12 @@ impl MessageReceiver {
         })
     }
 
-    fn delivery(&self, message: VerifiedMessage, asked: Instant) -> SqsDelivery {
+    fn delivery(
+        &self,
+        message: VerifiedMessage,
+        asked: Instant,
+        batch: Option<Arc<FifoBatch>>,
+    ) -> SqsDelivery {
         let receipt_handle: Arc<str> = message.receipt_handle.into();
         let timeout = self
             .settling
@@ -218,6 +247,7 @@ impl MessageReceiver {
             received,
             receipt_handle,
             timeout,
+            batch: Mutex::new(batch),
         }
     }
 }

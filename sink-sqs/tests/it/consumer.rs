@@ -245,3 +245,56 @@ async fn a_message_that_sqs_cannot_dead_letter_is_not_made_visible_again() {
     assert_eq!(error.code(), "DeadLetterMissing");
     assert!(!queue.is_visible());
 }
+
+async fn with_fifo_batches(queue: &Consuming) -> Arc<dyn Subscription> {
+    let mut options = json!(queue.queue());
+    options["fifo_batches"] = true.into();
+    let source = SqsQueue::from_options(&options, &HostServices::new()).unwrap();
+    source.open(&SubscriptionPlan::new()).await.unwrap()
+}
+
+#[tokio::test]
+async fn fifo_batches_need_a_fifo_queue_whose_policy_is_readable() {
+    assert!(!with_fifo_batches(&filled(0).await).await.batches_groups());
+
+    let queue = Consuming::fifo().await;
+    drop(queue.open_with_redrive(5).await);
+    let subscription = with_fifo_batches(&queue).await;
+    assert!(subscription.batches_groups() && !subscription.receives_singly());
+    assert_eq!(subscription.attempt_limit(), Some(5));
+
+    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
+    queue.server.fault(Operation::GetQueueAttributes, denied);
+    let subscription = with_fifo_batches(&queue).await;
+    assert!(!subscription.batches_groups() && subscription.receives_singly());
+}
+
+#[tokio::test]
+async fn a_dropped_consumer_deletes_what_it_has_handled_in_one_request() {
+    count_only_idle_time();
+    let queue = Consuming::fifo().await;
+    for number in 0..10 {
+        queue.send_to_group("group", &number.to_string()).await;
+    }
+    let last_started = Stop::new();
+    let starting = last_started.clone();
+    let (_stop, running) = start(
+        with_fifo_batches(&queue).await,
+        1,
+        move |received: Received| {
+            let starting = starting.clone();
+            async move {
+                if received.body() == "9" {
+                    starting.by(Instant::now());
+                    std::future::pending::<()>().await;
+                }
+                Settlement::Ack
+            }
+        },
+    );
+
+    last_started.requested().await;
+    running.abort();
+    until("the deletes", async || queue.stored().len() == 1).await;
+    assert_eq!(deletes(&queue), [9]);
+}

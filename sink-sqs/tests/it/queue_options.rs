@@ -37,6 +37,7 @@ fn every_problem_is_reported_at_once_with_its_key() {
         "timeout_ms": 0,
         "access_key_id": "only half",
         "batch_settlement": "sometimes",
+        "fifo_batches": "sometimes",
     }));
     for expected in [
         "queue:",
@@ -48,6 +49,7 @@ fn every_problem_is_reported_at_once_with_its_key() {
         "access_key_id:",
         "secret_access_key:",
         "batch_settlement:",
+        "fifo_batches: expected true or false",
     ] {
         let mut starts = found.iter().map(|problem| problem.starts_with(expected));
         assert!(starts.any(|starts| starts), "{expected} in {found:?}");

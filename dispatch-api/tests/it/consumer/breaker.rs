@@ -33,6 +33,8 @@ struct Case {
     seed: u64,
     kind: Kind,
     consumers: usize,
+    /// The number of consumers whose handler always fails.
+    broken: usize,
     concurrency: usize,
     max_attempts: u32,
     delays_retries: bool,
@@ -71,6 +73,7 @@ fn cases() -> impl Iterator<Item = Case> {
             seed: seed as u64,
             kind,
             consumers: 1,
+            broken: 0,
             concurrency: [1, 8, many][seed % 3],
             max_attempts: 5,
             delays_retries: seed.is_multiple_of(2),
@@ -101,7 +104,8 @@ impl Case {
         arrivals: &[Duration],
         fails: impl Fn(usize) -> bool + Send + Sync + 'static,
     ) -> Outcome {
-        let queue = RedriveQueue::new(self.kind, self.max_attempts, arrivals, self.seed);
+        let mut queue = RedriveQueue::new(self.kind, self.max_attempts, arrivals, self.seed);
+        queue.polls_race = self.broken > 0;
         let settings = match self.has_breaker {
             true => settings(self.concurrency).with_breaker(),
             false => settings(self.concurrency),
@@ -109,12 +113,12 @@ impl Case {
         let history = Arc::new(HealthHistory::default());
         let consumer = Consumer::new(settings.clone()).with_observer(Arc::clone(&history) as _);
         let shared = Arc::new((settings, fails));
-        let handler = move |received: Received| {
+        let handler = move |is_broken: bool, received: Received| {
             let shared = Arc::clone(&shared);
             async move {
                 let (settings, fails) = &*shared;
                 let number = received.id().parse().unwrap();
-                let failed = fails(number);
+                let failed = is_broken || fails(number);
                 // An attempt takes the same time with and without the breaker.
                 let attempt = received.redelivery_count().unwrap();
                 let seed = self.seed << 32 | u64::from(attempt) << 16 | number as u64;
@@ -133,7 +137,11 @@ impl Case {
             timeout(600 * MINUTE, queue.emptied()).await.unwrap();
             stop.by(Instant::now() + MINUTE);
         };
-        let run = |_| consumer.run(Arc::new(queue.clone()), handler.clone(), stop.clone());
+        let run = |index| {
+            let handler = handler.clone();
+            let handler = move |received| handler(index < self.broken, received);
+            consumer.run(Arc::new(queue.clone()), handler, stop.clone())
+        };
         let (reports, ()) = tokio::join!(join_all((0..self.consumers).map(run)), stopping);
         let mut state = queue.state();
         let dead_lettered: u64 = reports.iter().map(|report| report.dead_lettered).sum();
@@ -382,4 +390,35 @@ async fn a_longer_run_of_bad_messages_is_dead_lettered_and_delays_good_ones_by_a
         delay.count_above(16 * 60, "200 bad messages: seconds of delay"),
         0
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_broken_consumer_of_four_delays_no_fifo_message_for_over_a_minute() {
+    let arrivals = Vec::from_iter((0..400).map(|number| number * SECOND / 5));
+    let (mut wait, mut dead) = (Measurements::default(), Measurements::default());
+    for case in cases() {
+        for kind in [Kind::Fifo { groups: 20 }, Kind::FifoBatches { groups: 20 }] {
+            let case = Case {
+                kind,
+                consumers: 4,
+                broken: 1,
+                delays_retries: true,
+                ..case
+            };
+            let outcome = case.run(&arrivals, |_| false).await;
+
+            let waits = outcome
+                .acked_after
+                .iter()
+                .map(|(number, after)| *after - arrivals[*number]);
+            wait.0.push((waits.max().unwrap().as_secs(), case));
+            dead.0.push((outcome.dead.len() as u64, case));
+        }
+    }
+
+    let misses = [
+        wait.count_above(59, "a broken consumer: seconds of waiting"),
+        dead.count_above(0, "a broken consumer: dead letters"),
+    ];
+    assert_eq!(misses, [0, 0]);
 }

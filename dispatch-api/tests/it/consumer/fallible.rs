@@ -4,12 +4,14 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dispatch_api::consume::{Consumer, Lease, Received, SourceExt as _};
+use dispatch_api::consume::{Consumer, ConsumerHealth, Lease, Received, SourceExt as _};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{DeliveryContext, Outgoing, Sender};
 use sink_testkit::doubles::MemoryQueue;
 use tokio::time::{Instant, sleep};
+
+use super::support::{HealthHistory, SECOND, settings};
 
 #[derive(Debug, PartialEq, serde::Deserialize)]
 struct Order {
@@ -122,4 +124,45 @@ fn json_reads_either_format_and_no_error_quotes_the_payload() {
     let forwarded = Received::new("m", wrapped(order, &direct), Lease::unlimited())
         .with_attributes(vec![("ankusa_id".to_owned(), "another".into())]);
     assert_eq!(forwarded.payload().unwrap(), forwarded.body());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_after_a_failed_read_does_not_open_the_breaker_however_it_is_wrapped() {
+    for (reads, opens) in [
+        ("order", false),
+        ("message", false),
+        ("number", true),
+        ("order number", true),
+        ("message body", true),
+    ] {
+        let queue = MemoryQueue::new();
+        let sender = Sender::new(queue.clone());
+        for _ in 0..6 {
+            sender.send(Outgoing::text("1")).await.unwrap();
+        }
+        let handler = async move |received: Received| {
+            for read in reads.split(' ') {
+                let _is_readable = match read {
+                    "order" => received.json::<Order>().is_ok(),
+                    "message" => received.message().is_ok(),
+                    "number" => received.json::<u32>().is_ok(),
+                    _ => received.body().is_ascii(),
+                };
+            }
+            Err("an error of another type".into())
+        };
+
+        let history = Arc::new(HealthHistory::default());
+        let consumer =
+            Consumer::new(settings(1).with_breaker()).with_observer(Arc::clone(&history) as _);
+        consumer
+            .run_until(queue, handler, sleep(SECOND))
+            .await
+            .unwrap();
+        assert_eq!(
+            history.get().contains(&ConsumerHealth::BreakerOpen),
+            opens,
+            "{reads}"
+        );
+    }
 }

@@ -1,5 +1,6 @@
 //! The consumer over a scripted subscription, on a paused clock.
 
+mod batches;
 mod breaker;
 mod failing;
 mod fallible;
@@ -235,4 +236,21 @@ async fn a_source_that_returns_empty_responses_at_once_is_not_polled_in_a_busy_l
         let apart = pair[1].0 - pair[0].0;
         assert!(apart >= Duration::from_millis(200), "{apart:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn until_empty_needs_two_empty_responses_in_a_row() {
+    let message = || vec![("m", Some("A"))];
+    let responses = [
+        vec![],
+        message(),
+        vec![],
+        message(),
+        vec![],
+        vec![],
+        message(),
+    ];
+    let subscription = Scripted::ordered(responses.map(Step::Returns));
+    let report = run_until_empty(&subscription, settings(1), acks_after(SECOND)).await;
+    assert_eq!(report.acked, 2);
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dispatch_api::consume::{Handler, Received, Settlement};
+use dispatch_api::consume::{Handler, Received, Settlement, SourceError};
 use dispatch_api::routes::RateLimit;
 use tokio::time::{Instant, sleep};
 
@@ -59,15 +59,36 @@ async fn full_responses_multiply_the_receives_and_an_empty_queue_has_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_response_closes_one_receive_and_a_trickle_opens_no_more() {
-    for (sizes, expected) in [
-        (vec![10, 10, 10, 10, 10, 10, 9], [1, 2, 4, 6]),
-        (vec![1; 10], [1, 1, 1, 1]),
+async fn a_prompt_response_of_any_size_opens_a_receive_and_a_poll_that_waited_closes_one() {
+    for (millis, open) in [
+        (vec![20], 2),
+        (vec![20, 20, 50], 4),
+        (vec![20, 20, 200], 2),
+        (vec![5_000; 3], 1),
     ] {
-        let subscription = Scripted::batches_of_ten(responses(sizes));
+        let steps = millis
+            .iter()
+            .map(|it| Step::ReturnsAfter(*it * MILLISECOND, messages(1)));
+        let subscription = Scripted::batches_of_ten(steps);
         let _running = start(&subscription, settings(200), acks_after(Duration::ZERO));
-        sleep(10 * SECOND).await;
-        assert_eq!(receives_in(&subscription, 0..4), expected);
+        sleep(19 * SECOND).await;
+        assert_eq!(
+            subscription.record().receives.len() - millis.len(),
+            open,
+            "{millis:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_receive_is_replaced_while_other_polls_are_open() {
+    let lost = Step::Fails(SourceError::transient("Reset", ""));
+    let message = || Step::Returns(messages(1));
+    let subscription = Scripted::single([message(), Step::Hangs, lost, message()]);
+    let _running = start(&subscription, settings(8), acks_after(Duration::ZERO));
+    for (millis, acked) in [(190, 1), (20, 2)] {
+        sleep(millis * MILLISECOND).await;
+        assert_eq!(subscription.settled(Settlement::Ack).len(), acked);
     }
 }
 
@@ -80,22 +101,30 @@ async fn a_source_that_declares_no_limit_has_one_receive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_free_handler_waits_for_others_for_an_eighth_of_its_run() {
-    let first = ["800", "850", "1600"].map(|millis| (millis, None));
-    let steps = [Step::Returns(first.to_vec()), Step::Hangs];
-    let subscription = Scripted::batches_of_ten(steps);
-    let _running = start(
-        &subscription,
-        settings(3),
-        |received: Received| async move {
-            sleep(received.id().parse::<u32>().unwrap() * MILLISECOND).await;
-            Settlement::Ack
-        },
-    );
-    sleep(10 * SECOND).await;
-    let receives = &subscription.record().receives;
-    let second = (receives[1].0 - receives[0].0, receives[1].1);
-    assert_eq!((second, receives.len()), ((902 * MILLISECOND, 2), 2));
+async fn a_free_handler_waits_for_others_for_an_eighth_of_its_run_and_a_second_at_most() {
+    for (runs, next_receive) in [
+        (["800", "850", "1600"], 902),
+        (["80000", "80500", "85000"], 81_000),
+    ] {
+        let first = runs.map(|millis| (millis, None));
+        let steps = [Step::Returns(first.to_vec()), Step::Hangs];
+        let subscription = Scripted::batches_of_ten(steps);
+        let _running = start(
+            &subscription,
+            settings(3),
+            |received: Received| async move {
+                sleep(received.id().parse::<u32>().unwrap() * MILLISECOND).await;
+                Settlement::Ack
+            },
+        );
+        sleep(100 * SECOND).await;
+        let receives = &subscription.record().receives;
+        let second = (receives[1].0 - receives[0].0, receives[1].1);
+        assert_eq!(
+            (second, receives.len()),
+            ((next_receive * MILLISECOND, 2), 2)
+        );
+    }
 }
 
 /// A handler that records when it starts. Its first run takes `first`, and the others no time.

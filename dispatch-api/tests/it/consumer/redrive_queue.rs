@@ -23,6 +23,8 @@ pub(super) enum Kind {
     RetriesLast,
     /// Ordered, oldest first, and received singly, as SQS FIFO is.
     Fifo { groups: usize },
+    /// Like `Fifo`, but a receive takes up to ten messages, also of one group.
+    FifoBatches { groups: usize },
     /// Ordered without locks. A retry goes to the end and a release uses no attempt, as on Kafka.
     Log { groups: usize },
 }
@@ -30,7 +32,9 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) fn group_of(self, number: usize) -> Option<usize> {
         match self {
-            Self::Fifo { groups } | Self::Log { groups } => Some(number % groups),
+            Self::Fifo { groups } | Self::FifoBatches { groups } | Self::Log { groups } => {
+                Some(number % groups)
+            }
             Self::OldestFirst | Self::RetriesLast => None,
         }
     }
@@ -62,6 +66,9 @@ pub(super) struct State {
 pub(super) struct RedriveQueue {
     kind: Kind,
     max_attempts: u32,
+    /// Whether a random waiting poll gets a new message. Otherwise the order of Tokio's timers can
+    /// give one consumer every message of a trickle.
+    pub(super) polls_race: bool,
     state: Arc<Mutex<State>>,
     settled: Arc<Notify>,
 }
@@ -86,6 +93,7 @@ impl RedriveQueue {
         Self {
             kind,
             max_attempts,
+            polls_race: false,
             state: Arc::new(Mutex::new(state)),
             settled: Arc::default(),
         }
@@ -117,8 +125,14 @@ impl RedriveQueue {
             let group = self.kind.group_of(message.number);
             let lock = match self.kind {
                 _ if taken.len() == max => break,
-                Kind::Fifo { groups } if seen == (1 << groups) - 1 => break,
-                Kind::Fifo { groups } => 1 << (message.number % groups),
+                Kind::Fifo { groups } | Kind::FifoBatches { groups }
+                    if seen == (1 << groups) - 1 =>
+                {
+                    break;
+                }
+                Kind::Fifo { groups } | Kind::FifoBatches { groups } => {
+                    1 << (message.number % groups)
+                }
                 _ => 0,
             };
             let is_head = seen & lock == 0;
@@ -127,6 +141,9 @@ impl RedriveQueue {
                 None => {}
                 Some(at) if at > now => *wake_at = at.min(*wake_at),
                 Some(_) => {
+                    if self.batches_groups() {
+                        seen &= !lock;
+                    }
                     message.visible_at = None;
                     message.attempts += 1;
                     let number = message.number.to_string();
@@ -160,6 +177,9 @@ impl Subscription for RedriveQueue {
                 return Ok(taken);
             }
             let _ = timeout_at(wake_at, self.settled.notified()).await;
+            if self.polls_race {
+                self.latency().await;
+            }
         }
     }
 
@@ -171,13 +191,19 @@ impl Subscription for RedriveQueue {
         !self.kind.is_log()
     }
 
+    fn batches_groups(&self) -> bool {
+        matches!(self.kind, Kind::FifoBatches { .. })
+    }
+
     fn retries_as_copies(&self) -> bool {
         self.kind.is_log()
     }
 
     fn max_receive(&self) -> Option<NonZeroUsize> {
         match self.kind {
-            Kind::OldestFirst | Kind::RetriesLast => NonZeroUsize::new(10),
+            Kind::OldestFirst | Kind::RetriesLast | Kind::FifoBatches { .. } => {
+                NonZeroUsize::new(10)
+            }
             Kind::Fifo { .. } => Some(NonZeroUsize::MIN),
             Kind::Log { .. } => None,
         }

@@ -11,32 +11,67 @@ use super::support::{Log, SECOND, Scripted, Step, acks_after, settings, start};
 const A: Option<&str> = Some("A");
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish() {
-    let subscription = Scripted::ordered([Step::Returns(vec![
-        ("a1", A),
-        ("a2", A),
-        ("a3", A),
-        ("b", None),
-    ])]);
+async fn a_stop_lets_handlers_finish_and_a_locked_group_continue_while_a_receive_is_open() {
+    let steps = || {
+        [Step::Returns(vec![
+            ("a1", A),
+            ("a2", A),
+            ("a3", A),
+            ("a4", A),
+        ])]
+    };
+    for (subscription, concurrency, released_after, acked, ended_after) in [
+        (Scripted::ordered(steps()), 4, 20, 3, 23),
+        (Scripted::log(steps()), 4, 1, 1, 19),
+        // The only handler is busy, so no receive is open.
+        (
+            Scripted::ordered([Step::ReturnsAfter(Duration::ZERO, vec![("a", A); 4])]),
+            1,
+            1,
+            1,
+            7,
+        ),
+    ] {
+        let (stop, running) = start(&subscription, settings(concurrency), acks_after(8 * SECOND));
+        sleep(SECOND).await;
+        let stopped_at = Instant::now();
+        stop.by(stopped_at + 30 * SECOND);
+
+        sleep(released_after * SECOND).await;
+        assert_eq!(
+            subscription.settled(Settlement::Retry).len() as u64,
+            4 - acked
+        );
+
+        let report = running.await.unwrap();
+        assert_eq!(
+            (report.acked, report.given_back, report.abandoned),
+            (acked, 4 - acked, 0)
+        );
+        assert!(report.is_complete());
+        assert_eq!(stopped_at.elapsed(), ended_after * SECOND);
+        assert_eq!(subscription.record().closed, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_consumer_cancels_its_handlers_and_finishes_its_settlements() {
+    let subscription =
+        Scripted::unordered([Step::Returns(vec![("handled", None), ("running", None)])]);
+    subscription.set_settlement_latency(5 * SECOND);
     let log = Log::default();
-    let (stop, running) = start(&subscription, settings(4), log.acks_after(10 * SECOND));
-    sleep(SECOND).await;
-    let stopped_at = Instant::now();
-    stop.by(stopped_at + 30 * SECOND);
-    sleep(SECOND).await;
-    let mut released = subscription.settled(Settlement::Retry);
-    released.sort();
-    assert_eq!(released, ["a2", "a3"], "they did not wait for anybody");
-    let report = running.await.unwrap();
-    assert_eq!(log.get().begun, ["a1", "b"]);
+    let (_stop, running) = start(&subscription, settings(1), log.acks_after(2 * SECOND));
+
+    sleep(3 * SECOND).await;
+    running.abort();
+    sleep(SECOND / 2).await;
+    assert_eq!(log.get().running, 0);
+
+    sleep(60 * SECOND).await;
     assert_eq!(
-        (report.acked, report.given_back, report.abandoned),
-        (2, 2, 0)
+        subscription.record().settled,
+        [("handled".to_owned(), Settlement::Ack)]
     );
-    assert!(report.is_complete());
-    // The open receive was allowed to finish.
-    assert_eq!(stopped_at.elapsed(), 19 * SECOND);
-    assert_eq!(subscription.record().closed, 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -53,6 +53,7 @@ enum Kind {
     Unordered,
     BatchesOfTen,
     Ordered,
+    OrderedBatches,
     Single,
     Log,
 }
@@ -90,6 +91,11 @@ impl Scripted {
 
     pub(crate) fn ordered(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Ordered, steps)
+    }
+
+    /// Ordered, with groups that are handled in batches.
+    pub(crate) fn ordered_batches(steps: impl IntoIterator<Item = Step>) -> Self {
+        Self::new(Kind::OrderedBatches, steps)
     }
 
     /// Ordered, with one delivery per receive.
@@ -190,7 +196,10 @@ impl Subscription for Scripted {
     }
 
     fn is_ordered(&self) -> bool {
-        matches!(self.0.kind, Kind::Ordered | Kind::Single | Kind::Log)
+        matches!(
+            self.0.kind,
+            Kind::Ordered | Kind::OrderedBatches | Kind::Single | Kind::Log
+        )
     }
 
     fn locks_groups(&self) -> bool {
@@ -202,7 +211,11 @@ impl Subscription for Scripted {
     }
 
     fn max_receive(&self) -> Option<NonZeroUsize> {
-        NonZeroUsize::new(10).filter(|_| self.0.kind == Kind::BatchesOfTen)
+        NonZeroUsize::new(10).filter(|_| self.0.kind == Kind::BatchesOfTen || self.batches_groups())
+    }
+
+    fn batches_groups(&self) -> bool {
+        self.0.kind == Kind::OrderedBatches
     }
 
     fn name(&self) -> &str {

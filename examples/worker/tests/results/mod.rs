@@ -1,5 +1,6 @@
 //! The circuit breaker, and how health, the log, totals and metrics follow the results.
 
+use dispatch_api::claim::{ClaimId, ClaimRef};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 
 use crate::support::{Observed, Place, envelope};
@@ -38,10 +39,12 @@ async fn an_outage_opens_the_breaker_until_a_probe_succeeds() {
 }
 
 #[tokio::test]
-async fn deliberate_retries_and_undecodable_messages_do_not_open_the_breaker() {
+async fn deliberate_retries_and_unreadable_messages_do_not_open_the_breaker() {
     let place = with_hooks(10).await;
-    for _ in 0..10 {
+    for _ in 0..5 {
         place.send_raw("{}").await;
+        let claim = ClaimRef::new("acme", ClaimId::new(0, 0, 0)).unwrap();
+        place.send_by_claim(&envelope("a large body"), claim).await;
     }
     place.configure("echo retry_after=1; exit 75", ONE_ATTEMPT);
     let worker = Observed::start(&place).await;
