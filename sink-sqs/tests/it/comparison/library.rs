@@ -57,7 +57,7 @@ pub(super) async fn consume(worker: Worker, stop_at: Instant) {
         ..QueueOptions::new("", "us-east-1")
     };
     let queue = SqsQueue::for_queue_with(&world.queue_url, options, &services()).unwrap();
-    let _ = worker.settings.fifo_batches;
+    let queue = queue.fifo_batches(worker.settings.fifo_batches);
 
     let mut settings = ConsumerSettings::default();
     settings.retry_pause = worker.settings.retry_delay;

@@ -274,6 +274,31 @@ const CONSUMING_FIFO: &[Situation] = &[
         ..CONSUME_FIFO
     },
     Situation {
+        name: "FIFO batches: restart",
+        fifo_groups: Some(2),
+        messages: 200,
+        // A consumer that is stopping sends each delete at once.
+        trade_off: Some(TradeOff::FifoWithoutBatches),
+        role: Role::Consume(Consumers {
+            restart: Some(Restart::Graceful { at: millis(500) }),
+            fifo_batches: true,
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME_FIFO
+    },
+    Situation {
+        name: "FIFO batches: many groups",
+        fifo_groups: Some(200),
+        messages: 2_000,
+        concurrency: 20,
+        role: Role::Consume(Consumers {
+            handler_time: millis(5),
+            fifo_batches: true,
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME_FIFO
+    },
+    Situation {
         name: "FIFO batches: no redrive",
         max_attempts: None,
         role: Role::Consume(Consumers {
