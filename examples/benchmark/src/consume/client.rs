@@ -80,7 +80,7 @@ async fn consume(endpoint: &str, workload: Workload, in_batches: bool) -> Result
         batch_settlement: Some(in_batches),
         ..QueueOptions::new(workload.queue_url(endpoint), REGION)
     };
-    let queue = SqsQueue::new(options, &HostServices::new())?;
+    let queue = SqsQueue::new(options, &HostServices::new())?.fifo_batches(workload.fifo_batches);
     let subscription = queue.open(&SubscriptionPlan::default()).await?;
     let mut settings = ConsumerSettings::default();
     settings.concurrency = NonZeroUsize::new(workload.handlers).ok_or("a case has handlers")?;
