@@ -13,8 +13,8 @@
 //! | Default | `for_queue`, [`for_queue_with`](SqsSink::for_queue_with) | [`new`](SqsSink::new), [`from_options`](SqsSink::from_options) |
 //! |---|---|---|
 //! | [Format](SqsSink::with_format) | Raw: the unchanged payload | Message: JSON with the payload and its metadata |
-//! | Time that a batch waits to fill | 1 ms | 20 ms |
-//! | Send requests in flight | Adapts to the queue | 8 |
+//! | Time that a batch waits to fill | 1 ms, unless the sink is idle | 20 ms |
+//! | Send requests in flight | 128 at first; adapts to the queue | 8 |
 //! | Settlements per request | Up to 10 | 1 |
 //!
 //! `from_options` takes a JSON object. For a sink, the object can also have the keys `format` and
@@ -86,7 +86,8 @@
 //! ### Missing or rejected credentials
 //!
 //! Missing credentials cause a transient error, and a warning once a minute. A `Sender` returns
-//! this error without retrying.
+//! this error without retrying, and likewise an invalid profile, an expired SSO login and expired
+//! static keys.
 //!
 //! If AWS rejects the credentials, the client reloads them, and sends the request again if they
 //! have changed. When a session gets `AccessDenied`, the client reloads at most once every 30
