@@ -70,13 +70,17 @@ pub(super) struct Worker {
 
 impl Caller {
     pub(super) fn answer(self, answer: Answer) {
-        if let (Some(departure), Err(error)) = (&self.departure, &answer) {
-            // Recall the queued deliveries here, because the next batch is formed before the caller
-            // learns of the error.
-            departure.failed(error);
-        }
+        self.recall_if_failed(&answer);
         // The caller may have dropped its future.
         let _ = self.reply.send(answer);
+    }
+
+    /// Recalls the deliveries behind a failed one. The caller would learn of the error only after
+    /// the next batch has been formed.
+    pub(super) fn recall_if_failed(&self, answer: &Answer) {
+        if let (Some(departure), Err(error)) = (&self.departure, answer) {
+            departure.failed(error);
+        }
     }
 
     fn waits_on(&self, runtime: RuntimeId) -> bool {

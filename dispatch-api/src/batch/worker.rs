@@ -170,18 +170,17 @@ impl<S: BatchSender> Task<S> {
         else {
             return;
         };
-        let (answers, otherwise): (_, fn() -> SinkError) = match response.answers {
+        let (mut answers, otherwise): (_, fn() -> SinkError) = match response.answers {
             Some(answers) => (answers, missing),
             None => (Vec::new(), panicked),
         };
         let feedback = feedback(&answers, response.departed);
-        let mut answers = answers.into_iter();
-
-        // Answer under the lock, so that a caller's next entry finds the room of its last one free.
-        let mut state = self.shared.state();
-        for caller in request.callers {
-            caller.answer(answers.next().unwrap_or_else(|| Err(otherwise())));
+        answers.resize_with(request.callers.len(), || Err(otherwise()));
+        for (caller, answer) in request.callers.iter().zip(&answers) {
+            caller.recall_if_failed(answer);
         }
+
+        let mut state = self.shared.state();
         if let Feedback::Succeeded { departed } = feedback {
             state.round_trip.record(departed, now());
         }
@@ -190,6 +189,13 @@ impl<S: BatchSender> Task<S> {
         // that they set their own timers for the remaining entries.
         state.peers(runtime).for_each(|peer| peer.wake.notify_one());
         self.shared.notify_if_finished(&state);
+
+        // The callers come last, so that their next entries find room and a free lock. Only a drain
+        // needs the lock to be kept, because it must not end before they have their results.
+        let _locked = state.is_closed.then_some(state);
+        for (caller, answer) in request.callers.into_iter().zip(answers) {
+            caller.answer(answer);
+        }
     }
 
     fn probe(&self, state: &State<S::Entry>) -> Option<Probe> {

@@ -1,9 +1,11 @@
 //! Keeps the sends of all tenants within the limits of one sink.
 
+use std::future::poll_fn;
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
@@ -14,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::lock;
 use crate::batch::{Answer, BatchSettings};
 use crate::contention::contended;
-use crate::departure::{Departure, Gate, RoundTrip, TimeLimit, timed_out};
+use crate::departure::{Departure, Gate, RoundTrip, Stage, TimeLimit, timed_out};
 use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
@@ -152,6 +154,10 @@ impl SinkCapacity {
             // The first poll fixes the message's position, so Tokio's budget must not cut it short.
             let Some(result) = poll_immediate(unconstrained(delivery.as_mut())).await else {
                 drop((hold_turn, deferred));
+                if departure.is_some_and(|it| it.stage() != Stage::Direct) {
+                    // The batcher wakes this task by the deadline, so most sends need no second timer.
+                    next_wakeup().await;
+                }
                 let result = timeout_at(time.deadline + MAX_OVERRUN, delivery).await;
                 // A success that took longer than the sink allows has been waiting for its caller.
                 if let (Some(round_trip), Ok(Ok(_))) = (&self.round_trip, &result)
@@ -187,6 +193,11 @@ fn concluded(result: Answer, departure: Option<&Departure>) -> Answer {
         departure.failed(error);
     }
     result
+}
+
+fn next_wakeup() -> impl Future<Output = ()> {
+    let mut polled = Poll::Pending;
+    poll_fn(move |_| std::mem::replace(&mut polled, Poll::Ready(())))
 }
 
 fn deferral(error: &SinkError) -> Option<Duration> {

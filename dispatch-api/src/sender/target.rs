@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use smallvec::{SmallVec, smallvec};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
@@ -60,7 +61,7 @@ impl Target {
         match self {
             Self::Sink(capacity) => {
                 let only = destination(Arc::clone(capacity), &sending.envelope, &sending.ctx)?;
-                let (sinks, serial) = (vec![only], 0);
+                let (sinks, serial) = (smallvec![only], 0);
                 Ok(Selected {
                     destinations: Destinations { sinks, serial },
                     via: Via::Sink(capacity),
@@ -144,7 +145,7 @@ fn select_routed<'a>(
     // A send that has to wait selects its sinks again.
     sending.results = Some(attempt.earlier_results());
 
-    let (mut sinks, mut serial) = (Vec::new(), 0);
+    let (mut sinks, mut serial) = (SmallVec::new(), 0);
     for (sink, ctx) in attempt.remaining(&sending.ctx) {
         let checked = destination(capacity_of(sink, capacities), attempt.hook(), &ctx);
         sinks.push(checked.map_err(|error| error.at_sink(sink.name()))?);

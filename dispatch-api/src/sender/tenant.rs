@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker};
 
 use foldhash::HashMap;
+use smallvec::SmallVec;
 
 use super::capacity::{Group, SinkCapacity};
 use super::lock;
@@ -27,7 +28,7 @@ const TURNS_PER_WINDOW: usize = 4;
 
 /// The sinks of one attempt.
 pub(super) struct Destinations {
-    pub(super) sinks: Vec<Destination>,
+    pub(super) sinks: SmallVec<[Destination; 1]>,
     /// The version of the routes that selected them.
     pub(super) serial: u64,
 }
@@ -54,7 +55,7 @@ struct State {
 }
 
 struct Entry {
-    lanes: Vec<Group>,
+    lanes: SmallVec<[Group; 1]>,
     room: Room,
     is_active: bool,
     waker: Option<Waker>,
@@ -186,6 +187,11 @@ impl Turn<'_> {
         let has_window = sinks().any(|it| it.capacity.window.is_some());
         let (mut gates, mut is_overtaking) = (Vec::new(), false);
 
+        if !has_window && !self.is_held.load(Relaxed) {
+            // The send has only just joined, with these same destinations.
+            return Some(gates);
+        }
+
         let mut state = lock(&self.tenant.0);
         state.raise_limit(destinations);
         state.for_lanes(self.number, |group, lane| {
@@ -230,14 +236,15 @@ impl State {
         // The single lane of a sink without order would make the groups wait for each other.
         let keeps_order = to.sinks.iter().any(|it| it.capacity.keeps_order);
         let own = (to.sinks.iter()).filter(|it| it.capacity.keeps_order == keeps_order);
-        let mut lanes = Vec::with_capacity(1);
+        let mut lanes = SmallVec::new();
         let mut add_lane = |group| {
             if !lanes.contains(&group) {
                 lanes.push(group);
             }
         };
         own.clone().for_each(|it| add_lane(it.group.clone()));
-        let groupings = own.map(|it| self.grouping(&it.capacity, to.serial));
+        let routed = own.filter(|it| it.capacity.named.is_some());
+        let groupings = routed.map(|it| self.grouping(&it.capacity, to.serial));
         let groupings = groupings.collect();
 
         // A swap can change the groups, and the sends from before it still wait in their old lanes.

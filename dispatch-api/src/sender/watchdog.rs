@@ -17,13 +17,13 @@
 //! No task can run on a runtime that is idle or has shut down. The sends of such a runtime are
 //! *evicted* instead: they are cancelled, and start again when their callers return.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, Id};
 use tokio::task::{self, AbortHandle};
@@ -51,7 +51,7 @@ pub(super) struct Watchdog {
 
 #[derive(Default)]
 struct State {
-    sends: BTreeMap<u64, Watched>,
+    sends: HashMap<u64, Watched>,
     runtimes: Vec<Runtime>,
     /// No send has a poll outstanding, so a tick need not look at each one.
     is_quiet: bool,
@@ -327,9 +327,11 @@ impl Watcher {
         let (now, mut wakers) = (Instant::now(), Vec::new());
         for send in lock(&self.watchdog.state).sends.values_mut() {
             send.unpolled_since.get_or_insert(now);
-            wakers.extend(send.waker.take());
+            wakers.extend(send.waker.take().map(|it| (send.job.number, it)));
         }
-        wakers.into_iter().for_each(Waker::wake);
+        // Evicted sends start again in the order in which they were woken.
+        wakers.sort_unstable_by_key(|(number, _)| *number);
+        wakers.into_iter().for_each(|(_, waker)| waker.wake());
 
         // A caller with many sends needs time to poll them all.
         let mut previous = None;
@@ -378,6 +380,7 @@ impl Watcher {
         drop(state);
 
         // The newest go first, so that none of them is sent without its predecessors.
+        stranded.sort_unstable_by_key(|job| job.number);
         for job in stranded.iter().rev() {
             self.evict(job, probed_at);
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use dispatch_api::batch::{Answer, BatchEntry, BatchSettings, Batcher, QueueFull};
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{HostServices, InFlight};
 use dispatch_api::retry::throttle_after;
 use futures_util::future::poll_immediate;
 use tokio::task::yield_now;
@@ -73,19 +73,32 @@ impl SharedBatcher {
     }
 
     /// Queues the message, and waits for its result.
-    pub(super) async fn submit(&self, entry: BatchEntry<EncodedMessage>, is_eager: bool) -> Answer {
+    ///
+    /// `eager` counts the deliveries of a sink that does not linger while it is idle.
+    pub(super) async fn submit(
+        &self,
+        entry: BatchEntry<EncodedMessage>,
+        eager: Option<&InFlight>,
+    ) -> Answer {
         let attempt = entry.entry.attempt;
         let full = |full: QueueFull| full.into_error(throttle_after(attempt, self.services.draw()));
         let batcher = &self.queue.batcher;
         let mut answer = pin!(batcher.submit(entry, full));
 
-        if is_eager && batcher.load() == (0, 0) {
-            if let Some(rejected) = poll_immediate(&mut answer).await {
-                return rejected;
+        // A delivery that is counted but not queued has just been answered. Its caller may send again.
+        let is_idle = |deliveries: &InFlight| batcher.load() == (deliveries.count() as usize, 0);
+        let is_partial = |it: &&InFlight| (it.count() as usize) < self.settings.max_entries.get();
+        if let Some(deliveries) = eager.filter(is_partial) {
+            if let Some(answer) = poll_immediate(&mut answer).await {
+                return answer;
             }
-            // Sends that start together with this one join its batch meanwhile.
-            yield_now().await;
-            batcher.flush();
+            if is_idle(deliveries) {
+                // Sends that start together with this one join its batch meanwhile.
+                yield_now().await;
+                if is_idle(deliveries) {
+                    batcher.flush();
+                }
+            }
         }
         answer.await
     }

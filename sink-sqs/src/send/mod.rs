@@ -378,9 +378,8 @@ impl SqsSink {
                 } else if let Some(deadline) = ctx.deadline() {
                     entry = entry.with_deadline(deadline);
                 }
-                batcher
-                    .submit(entry, self.is_eager && !ctx.is_direct())
-                    .await
+                let eager = self.is_eager.then(|| self.core.in_flight());
+                batcher.submit(entry, eager).await
             }
             // Boxed, to keep the future of a batched delivery small.
             _ => Box::pin(self.sender.send_single(&message, deadline)).await,
