@@ -236,7 +236,7 @@ impl State {
         // The single lane of a sink without order would make the groups wait for each other.
         let keeps_order = to.sinks.iter().any(|it| it.capacity.keeps_order);
         let own = (to.sinks.iter()).filter(|it| it.capacity.keeps_order == keeps_order);
-        let mut lanes = SmallVec::new();
+        let mut lanes = SmallVec::<[Group; 1]>::new();
         let mut add_lane = |group| {
             if !lanes.contains(&group) {
                 lanes.push(group);
