@@ -130,6 +130,14 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
         compat::admission(self)
     }
 
+    /// Returns whether a delivery may depend on the task that polls it. Default: true.
+    ///
+    /// If not, a [`Sender`](crate::Sender) runs its waiting sends in the background, so that they
+    /// keep moving however slowly their callers poll. A wrapper should not forward this method.
+    fn may_read_task_locals(&self) -> bool {
+        true
+    }
+
     /// Describes the destination, for documentation such as AsyncAPI. The description must not
     /// contain credentials.
     fn describe(&self) -> Option<Description> {

@@ -1,5 +1,6 @@
 //! `InterceptedSink`: wraps a sink without losing its limits or guarantees.
 
+use std::any::TypeId;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -143,6 +144,10 @@ impl<I: Interceptor> Sink for InterceptedSink<I> {
 
     fn admission(&self) -> ConcurrencyLimit {
         self.inner.admission()
+    }
+
+    fn may_read_task_locals(&self) -> bool {
+        TypeId::of::<I>() != TypeId::of::<PassThrough>() || self.inner.may_read_task_locals()
     }
 
     fn describe(&self) -> Option<Description> {

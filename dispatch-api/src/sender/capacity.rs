@@ -47,6 +47,7 @@ pub(super) struct SinkCapacity {
     pub(super) sink: Arc<dyn Sink>,
     /// `None` for a sender without routes.
     pub(super) named: Option<NamedSink>,
+    pub(super) needs_caller: bool,
     pub(super) keeps_order: bool,
     scope: Option<Fingerprint>,
     /// The maximum number of one tenant's sends in progress.
@@ -83,6 +84,7 @@ impl SinkCapacity {
         let per_tenant = guarantees.max_queued.filter(|_| has_queue);
         let window = guarantees.max_queued_per_key.filter(|_| keeps_order);
         Self {
+            needs_caller: sink.may_read_task_locals(),
             sink,
             named,
             keeps_order,

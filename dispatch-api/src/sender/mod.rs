@@ -20,7 +20,7 @@ use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
 use self::target::{Attempted, Sending, Target};
 use self::tenant::Tenant;
-use self::watchdog::Watchdog;
+use self::watchdog::{Job, Watchdog};
 use crate::departure::{TimeLimit, timed_out};
 use crate::drain::{DrainReport, InFlight};
 use crate::error::{ErrorChain, Outcome, SinkError};
@@ -167,10 +167,15 @@ impl Sender {
     /// If the future is dropped after its first poll, the message may or may not be stored. Other
     /// sends are not affected.
     ///
-    /// A future that is neither polled nor dropped, as in a `buffered` stream, keeps its place. If
-    /// other sends have to wait, it continues on a background task after about 200 ms. There the
-    /// sink sees the caller's span, but not its task-locals. If the future's runtime has been idle
-    /// for two seconds, the send loses its place instead, and is retried when it is polled again.
+    /// A future that is neither polled nor dropped, as in a `buffered` stream, keeps its place, and
+    /// continues on a background task in the caller's span. If the future's runtime has been idle
+    /// for two seconds while other sends wait, the send loses its place instead, and is retried
+    /// when it is polled again.
+    ///
+    /// An interceptor, or another sink that [may read task-locals](Sink::may_read_task_locals),
+    /// runs in the caller's task for as long as possible. Its sends move to the background only if
+    /// they are not polled for about 200 ms while other sends wait. With such a sink, spawn the
+    /// sends if you read their results slowly.
     pub fn send<M: Into<Outgoing>>(
         &self,
         message: M,
@@ -214,21 +219,22 @@ impl Shared {
 
         loop {
             let (shared, mut own) = (Arc::clone(&self), sending.clone());
-            let send = Box::pin(async move {
-                match shared.make_attempts(&mut own).await {
+            let send = |job: Arc<Job>| async move {
+                match shared.make_attempts(&mut own, &job).await {
                     Err(error) if own.may_be_stored => Err(error.with_unknown_outcome()),
                     result => result,
                 }
-            });
-            match self.watchdog.run(began, send).await {
+            };
+            match self.watchdog.run(sending.time, send).await {
                 Some(result) => return result,
                 None => sending.may_be_stored = true,
             }
         }
     }
 
-    async fn make_attempts(&self, sending: &mut Sending) -> Result<Receipt, SinkError> {
+    async fn make_attempts(&self, sending: &mut Sending, job: &Job) -> Result<Receipt, SinkError> {
         let selected = self.target.select(sending)?;
+        job.set_needs_caller(selected.needs_caller()).await;
         let tenant = sending.envelope.tenant_id().unwrap_or_default();
         let create = || Ok::<_, Infallible>(Tenant::default());
         let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
@@ -246,6 +252,7 @@ impl Shared {
                     Err(_) => return Err(last_error.unwrap_or_else(timed_out)),
                 },
             };
+            job.set_needs_caller(selected.needs_caller()).await;
             let error = match selected.attempt(turn, sending).await {
                 Attempted::Stored(receipt) => return Ok(receipt),
                 Attempted::Failed(error) => error,

@@ -97,6 +97,13 @@ impl Target {
 }
 
 impl Selected<'_> {
+    pub(super) fn needs_caller(&self) -> bool {
+        self.destinations
+            .sinks
+            .iter()
+            .any(|it| it.capacity.needs_caller)
+    }
+
     pub(super) async fn attempt(self, turn: Turn<'_>, sending: &mut Sending) -> Attempted {
         let Some(gates) = turn.bind(&self.destinations) else {
             return Attempted::Recalled;

@@ -12,11 +12,17 @@ const ID_MAX_CHARS: usize = 128;
 
 /// Computes the group id of each message.
 #[derive(Clone)]
-pub(crate) struct MessageGroup(Arc<dyn Fn(&Envelope) -> String + Send + Sync>);
+pub(crate) struct MessageGroup {
+    id_of: Arc<dyn Fn(&Envelope) -> String + Send + Sync>,
+    pub(crate) is_template: bool,
+}
 
 impl MessageGroup {
     pub(crate) fn new(group: impl Fn(&Envelope) -> String + Send + Sync + 'static) -> Self {
-        Self(Arc::new(group))
+        Self {
+            id_of: Arc::new(group),
+            is_template: false,
+        }
     }
 
     /// Parses the `message_group_id` template and validates its literal parts.
@@ -36,14 +42,18 @@ impl MessageGroup {
         if length > ID_MAX_CHARS {
             return Err(InvalidId::Long(length).to_string());
         }
-        Ok(Self::new(move |envelope| {
+        let id_of = Arc::new(move |envelope: &Envelope| {
             let (tenant, source) = (envelope.tenant_id(), envelope.source_id());
             template.expand(tenant, source, String::push_str)
-        }))
+        });
+        Ok(Self {
+            id_of,
+            is_template: true,
+        })
     }
 
     pub(crate) fn id_of(&self, envelope: &Envelope) -> String {
-        (self.0)(envelope)
+        (self.id_of)(envelope)
     }
 }
 

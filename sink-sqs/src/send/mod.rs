@@ -402,6 +402,12 @@ impl Sink for SqsSink {
         group_id(&self.config, envelope, ctx)
     }
 
+    fn may_read_task_locals(&self) -> bool {
+        // A group closure and a claim check are the application's code.
+        let group = self.config.group.as_ref();
+        group.is_some_and(|it| !it.is_template) || self.services.claim_check().is_some()
+    }
+
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         match self.batcher {
             Some(_) => ConcurrencyLimit::SelfLimited,

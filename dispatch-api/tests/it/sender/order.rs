@@ -13,12 +13,12 @@ use futures_util::future::{maybe_done, try_join_all};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::queue::{Queue, ROUND_TRIP, message};
+use super::queue::{Queue, ROUND_TRIP, intercepted, message};
 use super::{lost, throttled};
 use crate::support::{SECOND, SinkResult, busy, hook, stored, table};
 use crate::test_size::sized;
 
-fn named(name: impl ToString, sink: Arc<dyn Sink>) -> NamedSink {
+pub(super) fn named(name: impl ToString, sink: Arc<dyn Sink>) -> NamedSink {
     NamedSink::new(name.to_string(), BuiltSink::new(sink))
 }
 
@@ -52,7 +52,14 @@ fn draw_sinks(queues: &[Queue], rng: &mut Rng) -> Vec<NamedSink> {
             2 => settings.queue_max_bytes = rng.usize(3..50),
             _ => {}
         });
-        named(index, sink)
+        named(
+            index,
+            if rng.bool() {
+                intercepted(sink, || ())
+            } else {
+                sink
+            },
+        )
     });
     sinks.collect()
 }

@@ -4,16 +4,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dispatch_api::plugin::Ordering;
+use dispatch_api::routes::TenantRoutes;
 use dispatch_api::{Outgoing, Sender, Sink};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::queue::{Queue, ROUND_TRIP};
-use crate::support::{SECOND, Scripted, busy, hook, stored};
+use super::order::named;
+use super::queue::{Queue, ROUND_TRIP, intercepted};
+use crate::support::{SECOND, Scripted, busy, hook, stored, table};
 use crate::wait::HANG_TIMEOUT;
 
 /// More than a tenant has room for.
@@ -147,7 +149,7 @@ async fn the_sink_sees_the_task_locals_of_every_caller_that_blocks_nobody() {
     let mut results = stream::iter(0..20).map(send).buffered(20);
     while let Some(result) = results.next().await {
         result.unwrap();
-        sleep(10 * SECOND).await;
+        sleep(2 * SECOND).await;
     }
     assert_eq!(seen.lock().unwrap().len(), 20);
 
@@ -201,6 +203,51 @@ async fn callers_that_give_up_quickly_are_not_blocked_for_good() {
         .send(plain(9))
         .await
         .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_delays_neither_its_own_sends_nor_others() {
+    let fifo = || Queue::healthy().sink(Ordering::PerKey);
+    let read = async |sender: Sender, pause| {
+        let mut results = FuturesUnordered::from_iter((0..100).map(|it| sender.send(plain(it))));
+        while let Some(result) = results.next().await {
+            result.unwrap();
+            sleep(pause).await;
+        }
+    };
+
+    for sink in [fifo(), intercepted(fifo(), || ())] {
+        read(Sender::from(sink).timeout(10 * SECOND), SECOND).await;
+    }
+
+    let sender = Sender::from(fifo());
+    let other = timeout(12 * ROUND_TRIP, sender.send(plain(100)));
+    let ((), other) = tokio::join!(read(sender, SECOND / 40), other);
+    other.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_does_not_wait_for_unpolled_sends_and_its_interceptor_sees_their_task_locals() {
+    tokio::task_local!(static CALLER: ());
+    let queue = Queue::healthy();
+    let routes = table([named("main", queue.sink(Ordering::PerKey))]);
+    let routes = Arc::new(TenantRoutes::new(routes));
+    let sender = Sender::for_routes(Arc::clone(&routes), "github");
+    let send = |number| CALLER.scope((), sender.send(plain(number)));
+
+    let mut unpolled = try_join_all((0..20).map(send));
+    assert!((&mut unpolled).now_or_never().is_none());
+    let swap = async {
+        let sink = intercepted(queue.sink(Ordering::PerKey), || CALLER.get());
+        routes
+            .swap(table([named("main", sink)]), Instant::now() + SECOND)
+            .await
+    };
+    let (polled, report) = tokio::join!(try_join_all((20..100).map(send)), swap);
+
+    assert!(report.total().is_complete(), "{report:?}");
+    polled.and(unpolled.await).unwrap();
+    queue.assert_ordered();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::batch::{BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
-use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, Ordering};
+use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, InterceptedSink, Interceptor, Ordering};
 use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Outgoing, Sink};
 use tokio::time::{Instant, sleep};
 
@@ -65,6 +65,8 @@ impl Queue {
         settings.linger = Duration::from_millis(1);
         settings.max_inflight = NonZeroUsize::new(128).unwrap();
         settings.adaptive_inflight = true;
+        settings.max_inflight_partial =
+            NonZeroUsize::new(8).filter(|_| ordering == Ordering::PerKey);
         change(&mut settings);
         Arc::new(QueueSink {
             batcher: Batcher::new(self.clone(), settings),
@@ -139,11 +141,35 @@ impl Sink for QueueSink {
         ctx.group().map(str::to_owned)
     }
 
+    fn may_read_task_locals(&self) -> bool {
+        false
+    }
+
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         ConcurrencyLimit::SelfLimited
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
         self.batcher.drain(deadline).await
+    }
+}
+
+/// Wraps a sink, so that its sends need their callers. `check` runs before each delivery.
+pub(super) fn intercepted(sink: Arc<dyn Sink>, check: fn()) -> Arc<dyn Sink> {
+    Arc::new(InterceptedSink::new(sink, Checking(check)))
+}
+
+struct Checking(fn());
+
+#[async_trait]
+impl Interceptor for Checking {
+    async fn deliver(
+        &self,
+        inner: &dyn Sink,
+        hook: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> SinkResult {
+        self.0();
+        inner.deliver(hook, ctx).await
     }
 }
