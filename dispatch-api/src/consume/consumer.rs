@@ -120,7 +120,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// cost each message an attempt. A log-based broker does not count attempts, so with such a broker
 /// the consumer releases the deliveries instead. Deliveries that are waiting behind another of
 /// their group are released too. If the broker locks groups, that happens only once the receives
-/// have ended, and the groups are handled until then, so that a restart does not pause them.
+/// have ended, and the groups are handled until then, so that a restart does not pause them. A group
+/// is released sooner if less than a second plus twice its last handler's time remains.
 ///
 /// At the deadline, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have

@@ -37,6 +37,9 @@ use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry,
 const MAX_UNSETTLED_PER_HANDLER: usize = 10;
 /// With batches, a handler receives its next batch while the previous one is being settled.
 const MAX_BATCHED_PER_HANDLER: usize = 2 * MAX_UNSETTLED_PER_HANDLER;
+/// During a shutdown, a group continues only if twice its last handler's time remains, plus this
+/// time for a settlement. The deadline would otherwise cancel a handler that need not have started.
+const STOP_MARGIN: Duration = Duration::from_secs(1);
 
 /// A delivery that waits only for a handler or for the rate limit.
 struct Ready {
@@ -67,7 +70,8 @@ pub(super) struct Deliveries<H> {
     handlers: usize,
     started_receives: u64,
     ended_receives: u64,
-    is_stopping: bool,
+    /// The deadline of the shutdown, once that has begun.
+    deadline: Option<Instant>,
     pub(super) tally: Tally,
 }
 
@@ -103,7 +107,7 @@ impl<H: Handler> Deliveries<H> {
             handlers: 0,
             started_receives: 0,
             ended_receives: 0,
-            is_stopping: false,
+            deadline: None,
             tally: Tally::new(),
         }
     }
@@ -194,13 +198,13 @@ impl<H: Handler> Deliveries<H> {
             self.breaker.received();
             self.admit(delivery);
         }
-        if self.is_stopping {
+        if self.is_stopping() {
             self.give_back_waiting();
         }
     }
 
     fn admit(&mut self, delivery: Box<dyn Delivery>) {
-        if self.is_stopping && !self.broker.locks_groups {
+        if self.is_stopping() && !self.broker.locks_groups {
             return self.give_back(None, [delivery]);
         }
         let group = delivery.received().group();
@@ -218,10 +222,15 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
-    /// Begins the shutdown.
-    pub(super) fn stop(&mut self) {
-        self.is_stopping = true;
-        self.give_back_waiting();
+    /// Begins the shutdown, or moves its deadline.
+    pub(super) fn stop_by(&mut self, deadline: Instant) {
+        if self.deadline.replace(deadline).is_none() {
+            self.give_back_waiting();
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.deadline.is_some()
     }
 
     /// Cancels the handlers, and releases all deliveries that have no result.
@@ -263,13 +272,13 @@ impl<H: Handler> Deliveries<H> {
 
     /// Whether the breaker holds the deliveries that fail.
     fn holds_failures(&self) -> bool {
-        self.breaker.holds_failures() && !self.is_stopping
+        self.breaker.holds_failures() && !self.is_stopping()
     }
 
     /// Whether every retry must be held during a stop, so that no open receive gets the message
     /// again and uses up an attempt.
     fn holds_all_retries(&self) -> bool {
-        self.is_stopping
+        self.is_stopping()
             && self.broker.needs_stop_guard
             && self.intake.reserved() > 0
             && !self.context.is_abandoned()
@@ -340,11 +349,7 @@ impl<H: Handler> Deliveries<H> {
         }
 
         for name in self.groups.names() {
-            let waiting = match self.broker.batches_groups {
-                true => self.groups.take_behind_last_attempts(&name),
-                false => self.groups.take_waiting_of(&name),
-            };
-            self.give_back_from(&name, waiting);
+            self.give_back_waiting_of(&name);
         }
 
         // Batches can bring more groups than there are handlers.
@@ -357,6 +362,14 @@ impl<H: Handler> Deliveries<H> {
                 }
             }
         }
+    }
+
+    fn give_back_waiting_of(&mut self, name: &str) {
+        let waiting = match self.broker.batches_groups {
+            true => self.groups.take_behind_last_attempts(name),
+            false => self.groups.take_waiting_of(name),
+        };
+        self.give_back_from(name, waiting);
     }
 
     fn task(&self, delivery: Box<dyn Delivery>, group: Option<Group>) -> Task<H> {
@@ -388,6 +401,13 @@ impl<H: Handler> Deliveries<H> {
         self.breaker.finish(ended.ticket, ended.verdict, now);
         if others_succeed {
             self.breaker.probe_only();
+        }
+
+        if let Some(deadline) = self.deadline
+            && deadline < now + 2 * ended.ran + STOP_MARGIN
+            && let Some(Group::Handling(name) | Group::Batched(name)) = &ended.group
+        {
+            self.give_back_waiting_of(name);
         }
 
         self.active -= usize::from(ended.retry.is_some());

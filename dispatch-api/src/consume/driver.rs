@@ -154,9 +154,9 @@ impl<H: Handler> Driver<H> {
         if self.phase == Phase::Running {
             self.opening.clear();
             self.subscription.begin_shutdown();
-            self.deliveries.stop();
             self.log_stop(deadline.saturating_duration_since(now));
         }
+        self.deliveries.stop_by(deadline);
         if now < deadline {
             self.phase = Phase::Stopping;
         } else if self.phase != Phase::Abandoning {

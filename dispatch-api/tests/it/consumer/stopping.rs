@@ -35,7 +35,7 @@ async fn a_stop_lets_handlers_finish_and_a_locked_group_continue_while_a_receive
         let (stop, running) = start(&subscription, settings(concurrency), acks_after(8 * SECOND));
         sleep(SECOND).await;
         let stopped_at = Instant::now();
-        stop.by(stopped_at + 30 * SECOND);
+        stop.by(stopped_at + 60 * SECOND);
 
         sleep(released_after * SECOND).await;
         assert_eq!(
@@ -51,6 +51,28 @@ async fn a_stop_lets_handlers_finish_and_a_locked_group_continue_while_a_receive
         assert!(report.is_complete());
         assert_eq!(stopped_at.elapsed(), ended_after * SECOND);
         assert_eq!(subscription.record().closed, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_does_not_continue_a_group_whose_next_handler_the_deadline_would_cancel() {
+    let steps = || [Step::Returns(vec![("a", A); 10])];
+    for (handler_time, grace_period, acked) in [(9, 25, 1), (2, 10, 4)] {
+        for subscription in [
+            Scripted::ordered(steps()),
+            Scripted::ordered_batches(steps()),
+        ] {
+            let handler = acks_after(handler_time * SECOND);
+            let (stop, running) = start(&subscription, settings(10), handler);
+            sleep(SECOND).await;
+            stop.by(Instant::now() + grace_period * SECOND);
+
+            let report = running.await.unwrap();
+            assert_eq!(
+                (report.acked, report.given_back, report.abandoned),
+                (acked, 10 - acked, 0)
+            );
+        }
     }
 }
 

@@ -12,6 +12,8 @@ pub(super) enum TradeOff {
     SlowHandlers,
     /// Each message has its own receive and delete, and its group waits for both.
     FifoWithoutBatches,
+    /// A stopping consumer deletes each message at once, for up to one batch per handler.
+    DeletesWhileStopping,
     /// An open breaker saves attempts by holding messages, and probes at least once a minute.
     Breaker,
 }
@@ -47,6 +49,7 @@ fn limits(row: &Situation, plain: &Outcome) -> Outcome {
             limits.time += row.round_trip * 2 * row.messages.div_ceil(groups_at_once);
             limits.requests += 2 * row.messages as usize;
         }
+        Some(TradeOff::DeletesWhileStopping) => limits.requests += 10 * row.concurrency as usize,
         Some(TradeOff::Breaker) => limits.time = Duration::from_secs(60),
     }
     limits

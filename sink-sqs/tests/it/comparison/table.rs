@@ -277,8 +277,7 @@ const CONSUMING_FIFO: &[Situation] = &[
         name: "FIFO batches: restart",
         fifo_groups: Some(2),
         messages: 200,
-        // A consumer that is stopping sends each delete at once.
-        trade_off: Some(TradeOff::FifoWithoutBatches),
+        trade_off: Some(TradeOff::DeletesWhileStopping),
         role: Role::Consume(Consumers {
             restart: Some(Restart::Graceful { at: millis(500) }),
             fifo_batches: true,
