@@ -268,6 +268,9 @@ pub struct Guarantees {
     /// Whether the destination deduplicates by an id that the
     /// [caller has chosen](DeliveryContext::with_deduplication_id).
     pub supports_deduplication_id: bool,
+    /// Whether a delivery's attributes may have [reserved names](crate::Outgoing::attribute),
+    /// because the sink sends no metadata under them.
+    pub supports_reserved_attributes: bool,
 }
 
 impl Guarantees {
@@ -292,6 +295,7 @@ impl Guarantees {
             supports_delay: false,
             supports_group: false,
             supports_deduplication_id: false,
+            supports_reserved_attributes: false,
         }
     }
 
@@ -410,7 +414,7 @@ impl Guarantees {
         } else if additions.deduplication_id.is_some() && !self.supports_deduplication_id {
             "deduplication ids: a FIFO queue does, but a standard SQS queue does not"
         } else {
-            return additions.validate();
+            return additions.validate(self.supports_reserved_attributes);
         };
         let text = format!("this sink does not support {unsupported}");
         Err(SinkError::permanent("Unsupported", text))

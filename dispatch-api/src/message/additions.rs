@@ -29,11 +29,16 @@ impl Additions {
     }
 
     /// Applies the rules that hold at every destination, so that swapping a sink does not change
-    /// which additions are valid.
-    pub(crate) fn validate(&self) -> Result<(), SinkError> {
+    /// which additions are valid. Only the reserved names depend on the sink.
+    pub(crate) fn validate(&self, allows_reserved: bool) -> Result<(), SinkError> {
+        let check_name = match allows_reserved {
+            true => check_name_syntax,
+            false => check_attribute_name,
+        };
         for (name, _) in &self.attributes {
-            check_attribute_name(name).map_err(|cause| invalid_attribute(name, &cause))?;
+            check_name(name).map_err(|cause| invalid_attribute(name, &cause))?;
         }
+
         for (code, subject, id) in [
             ("InvalidGroupId", "group", &self.group),
             (
@@ -69,13 +74,19 @@ pub(crate) fn is_valid_id(id: &str) -> bool {
     (1..=MAX_ID_BYTES).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-pub(crate) fn check_attribute_name(name: &str) -> Result<(), String> {
+fn check_name_syntax(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_allowed) {
         return Err(format!(
             "expected a name of 1 to {MAX_NAME_BYTES} ASCII letters, digits, `_`, `-` and `.`"
         ));
     }
+    Ok(())
+}
+
+pub(crate) fn check_attribute_name(name: &str) -> Result<(), String> {
+    check_name_syntax(name)?;
+
     let has_prefix = |prefix: &str| {
         let start = name.get(..prefix.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))

@@ -360,6 +360,13 @@ impl DeliveryContext {
         self.redelivery.as_ref()
     }
 
+    /// Whether the caller has [chosen](Self::with_deduplication_id) the deduplication id.
+    #[must_use]
+    pub fn has_deduplication_id(&self) -> bool {
+        let additions = self.additions.as_ref();
+        additions.is_some_and(|it| it.deduplication_id.is_some())
+    }
+
     /// Returns the id by which a destination deduplicates this delivery: the envelope's id or the
     /// [caller's](Self::with_deduplication_id), with a suffix for a replay or a retry copy.
     ///

@@ -49,7 +49,7 @@
 //!
 //! `ankusa_dedupe_key`, `ankusa_idempotency_key` and `content_type` are omitted if they contain a
 //! character that the broker rejects. On SQS, built-in attributes can also be omitted to make room
-//! for the application's own.
+//! for the application's own or for a raw body, and a plain sink sends only the trace context.
 //!
 //! # Deduplication id
 //!

@@ -35,7 +35,9 @@ use crate::plugin::HostServices;
 /// | [`deduplication_id`](Self::deduplication_id) | No | Yes | Yes | No | No |
 ///
 /// Every send gives the message a new id, so sending a clone stores a second message. A message
-/// that is converted from an [`Envelope`] keeps the envelope's id and source.
+/// that is converted from an [`Envelope`] keeps the envelope's id and source. A plain SQS sink,
+/// which `SqsQueue::send` uses, does not send that id: its FIFO queue needs a
+/// [deduplication id](Self::deduplication_id), or must deduplicate by content.
 #[derive(Clone)]
 #[must_use]
 pub struct Outgoing {
@@ -94,8 +96,8 @@ impl Outgoing {
     /// Sets an attribute, and replaces an earlier one of that name.
     ///
     /// A name has 1 to 256 ASCII letters, digits, `_`, `-` and `.`. The names `content_type` and
-    /// `dispatch_redelivery` are reserved, as are those that start with `ankusa_` or `x-ankusa-`.
-    /// The destination may have further rules.
+    /// `dispatch_redelivery` are reserved, as are those that start with `ankusa_` or `x-ankusa-`,
+    /// except at a plain SQS sink. The destination may have further rules.
     pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.additions.set_attribute(name.into(), value.into());
         self

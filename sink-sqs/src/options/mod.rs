@@ -261,6 +261,8 @@ pub(crate) struct SinkConfig {
     /// `None` if batching is disabled.
     pub(crate) batch: Option<BatchSettings>,
     pub(crate) format: Format,
+    /// Whether a message carries only what its caller gave. It implies the raw format.
+    pub(crate) is_plain: bool,
     pub(crate) attributes: FixedAttributes,
 }
 
@@ -328,6 +330,7 @@ impl SinkOptions {
             max_message_bytes,
             batch,
             format: Format::Message,
+            is_plain: false,
             attributes: FixedAttributes::default(),
         })
     }

@@ -2,59 +2,108 @@
 
 use std::borrow::Cow;
 
-use dispatch_api::SinkError;
 use dispatch_api::message::{Format, Message};
+use dispatch_api::{Envelope, SinkError};
 
+use crate::options::SinkConfig;
 use crate::options::attributes::{MAX_ATTRIBUTES, check_attribute, check_characters};
 
 pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
+/// The data type of every attribute that this sink sends.
+pub(super) const DATA_TYPE: &str = "String";
+
 /// The attributes that yield to the caller's in the message format. In the raw format, all do.
 const OPTIONAL: [&str; 2] = ["ankusa_ordering_key", "ankusa_event_type"];
 
-/// Returns as many of the standard attributes as fit, followed by the message's own and the sink's
-/// `fixed` ones.
+/// Returns as many of the library's `standard` attributes as fit beside `body`, followed by the
+/// message's `own` and the sink's fixed ones.
 ///
 /// # Errors
 ///
 /// Returns `Permanent` with code `InvalidAttribute`, `TooManyAttributes` or `InvalidCharacters`.
 pub(super) fn select<'a>(
-    message: &'a Message<'_>,
-    fixed: &'a [(String, String)],
+    config: &'a SinkConfig,
+    body: &str,
+    mut standard: Attributes<'a>,
+    own: &'a [(String, String)],
 ) -> Result<Attributes<'a>, SinkError> {
-    let own = message.own_attributes();
     for (name, value) in own {
         check_attribute(name, value).map_err(|cause| {
             let text = format!("invalid attribute {name:?}: {cause}");
             SinkError::permanent("InvalidAttribute", text)
         })?;
     }
+
     let is_replaced = |name| own.iter().any(|(own, _)| own == name);
-    let fixed = fixed.iter().filter(|(name, _)| !is_replaced(name));
-    let added = own.iter().chain(fixed);
+    let fixed = config.attributes.0.iter();
+    let added = own
+        .iter()
+        .chain(fixed.filter(|(name, _)| !is_replaced(name)));
     let count = added.clone().count();
 
-    let mut attributes: Attributes<'a> = message.attributes();
-    attributes.retain(|(name, value)| {
+    standard.retain(|(name, value)| {
         // SQS rejects an empty value.
         !value.is_empty()
             && (!Message::may_omit(name) || check_characters(value).is_ok())
             && added.clone().all(|(added, _)| added != name)
     });
-    let is_required = |name: &str| message.format == Format::Message && !OPTIONAL.contains(&name);
-    let required = attributes.iter().filter(|(name, _)| is_required(name));
+    let is_raw = config.format == Format::Raw;
+    let is_required = |name: &str| !is_raw && !OPTIONAL.contains(&name);
+    let required = standard.iter().filter(|(name, _)| is_required(name));
     let required = required.count();
     if required + count > MAX_ATTRIBUTES {
         return Err(too_many(count, required));
     }
-    attributes.truncate(MAX_ATTRIBUTES - count);
-    for (name, value) in &attributes {
+
+    standard.truncate(MAX_ATTRIBUTES - count);
+    if is_raw {
+        let taken: usize = added.clone().map(|(name, value)| size(name, value)).sum();
+        let room = config.max_message_bytes.saturating_sub(body.len() + taken);
+        while total_size(&standard) > room {
+            standard.pop();
+        }
+    }
+
+    for (name, value) in &standard {
         check_characters(value).map_err(|cause| {
             SinkError::permanent("InvalidCharacters", format!("{name} {cause}"))
         })?;
     }
-    attributes.extend(added.map(|(name, value)| (&**name, Cow::Borrowed(&**value))));
-    Ok(attributes)
+    standard.extend(added.map(|(name, value)| (&**name, Cow::Borrowed(&**value))));
+    Ok(standard)
+}
+
+/// Returns the only standard attributes of a plain message: the envelope's trace context, unless
+/// the caller has set its `own`.
+pub(super) fn trace_context<'a>(
+    envelope: &'a Envelope,
+    own: &[(String, String)],
+) -> Attributes<'a> {
+    const NAMES: [&str; 2] = ["traceparent", "tracestate"];
+    if own.iter().any(|(name, _)| NAMES.contains(&&**name)) {
+        return Vec::new();
+    }
+
+    // A state means nothing without its parent.
+    NAMES
+        .into_iter()
+        .zip([envelope.traceparent(), envelope.tracestate()])
+        .map_while(|(name, value)| Some((name, Cow::Borrowed(value?))))
+        .take_while(|(name, value)| check_attribute(name, value).is_ok())
+        .collect()
+}
+
+/// Returns the bytes that SQS counts for these attributes, which exclude the request's escapes.
+pub(super) fn total_size(attributes: &Attributes<'_>) -> usize {
+    attributes
+        .iter()
+        .map(|(name, value)| size(name, value))
+        .sum()
+}
+
+fn size(name: &str, value: &str) -> usize {
+    name.len() + DATA_TYPE.len() + value.len()
 }
 
 fn too_many(count: usize, required: usize) -> SinkError {

@@ -11,16 +11,14 @@ use dispatch_api::message::{Format, Message, push_json_string};
 use dispatch_api::{DeliveryContext, Envelope, SinkError};
 use tracing::Span;
 
-use super::attributes::{self, Attributes};
+use super::attributes::{self, Attributes, DATA_TYPE};
+use super::deduplication;
 use super::revocation::Access;
 use crate::client::Client;
 use crate::options::attributes::first_rejected;
 use crate::options::group_id::{InvalidId, check_id, id_of_key};
 use crate::options::{SinkConfig, whole_seconds};
 use crate::wire::digest::{self, Md5Hex};
-
-/// The data type of every attribute that this sink sends.
-const DATA_TYPE: &str = "String";
 
 /// The longest delay that SQS allows.
 const MAX_DELAY: Duration = Duration::from_secs(900);
@@ -55,41 +53,50 @@ pub(crate) fn with_fields<T>(
     ctx: &DeliveryContext,
     read: impl FnOnce(MessageFields<'_>) -> T,
 ) -> Result<T, SinkError> {
-    let is_raw = config.format == Format::Raw;
-    let message = match is_raw {
-        true => Message::for_raw_delivery(envelope, ctx),
-        false => Message::for_delivery(envelope, ctx, config.inline_max_bytes),
+    let message = match config.format {
+        Format::Raw if config.is_plain => None,
+        Format::Raw => Some(Message::for_raw_delivery(envelope, ctx)),
+        _ => Some(Message::for_delivery(
+            envelope,
+            ctx,
+            config.inline_max_bytes,
+        )),
     };
     with_buffer(|buffer| {
-        let body = if is_raw {
-            let text = raw_text(envelope.body())?;
-            push_json_string(&mut buffer.quoted, text);
-            text
-        } else {
-            message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
-            &buffer.text
+        let body = match &message {
+            Some(message) if config.format != Format::Raw => {
+                message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
+                &*buffer.text
+            }
+            _ => {
+                let text = raw_text(config, envelope.body())?;
+                push_json_string(&mut buffer.quoted, text);
+                text
+            }
         };
-        let attributes = attributes::select(&message, &config.attributes.0)?;
-        let size = accounted_size(body, &attributes);
+
+        let standard = match &message {
+            Some(message) => message.attributes(),
+            None => attributes::trace_context(envelope, ctx.attributes()),
+        };
+        let attributes = attributes::select(config, body, standard, ctx.attributes())?;
+        // SQS does not count the group id and the deduplication id.
+        let size = body.len() + attributes::total_size(&attributes);
         let max = config.max_message_bytes;
         if size > max {
             return Err(too_large(size, max));
         }
-        let is_fifo = config.queue.is_fifo();
+
         let group_id = group_id(config, envelope, ctx);
         if let Some(group_id) = &group_id {
             check_id(group_id).map_err(invalid_group_id)?;
-        }
-        let deduplication_id = is_fifo.then(|| ctx.deduplication_id(envelope.id()));
-        if let Some(id) = &deduplication_id {
-            check_id(id).map_err(invalid_deduplication_id)?;
         }
         Ok(read(MessageFields {
             body,
             quoted_body: &buffer.quoted,
             attributes,
             group_id,
-            deduplication_id,
+            deduplication_id: deduplication::id(config, envelope, ctx)?,
             delay_seconds: ctx.delay().map(delay_seconds).transpose()?,
             size,
         }))
@@ -125,6 +132,7 @@ pub(crate) struct EncodedMessage {
     pub(crate) members: String,
     pub(crate) body_md5: Md5Hex,
     pub(crate) attributes_md5: Option<Md5Hex>,
+    pub(crate) has_deduplication_id: bool,
     /// The size in bytes, as SQS counts it.
     pub(crate) size: usize,
     /// The host's attempt number, counted from 1.
@@ -146,11 +154,19 @@ impl EncodedMessage {
             members: members(fields),
             body_md5: digest::body_md5(fields.body),
             attributes_md5: digest::attributes_md5(hashed),
+            has_deduplication_id: fields.deduplication_id.is_some(),
             size: fields.size,
             attempt,
             sink: Arc::clone(sink),
             direct_caller: None,
         }
+    }
+
+    /// Returns whether one request can carry both messages. SQS rejects a whole request if one
+    /// entry lacks a deduplication id that the queue needs.
+    pub(crate) fn can_share_request(&self, other: &Self) -> bool {
+        self.has_deduplication_id == other.has_deduplication_id
+            && self.sink.can_share_request(&other.sink)
     }
 }
 
@@ -268,23 +284,14 @@ fn members(fields: &MessageFields<'_>) -> String {
     out
 }
 
-/// Returns the size that SQS counts: the UTF-8 bytes of the body and of each attribute's name, data
-/// type and value. The request's JSON escapes, the group id and the deduplication id do not count.
-fn accounted_size(body: &str, attributes: &Attributes<'_>) -> usize {
-    let attributes: usize = attributes
-        .iter()
-        .map(|(name, value)| name.len() + DATA_TYPE.len() + value.len())
-        .sum();
-    body.len() + attributes
-}
-
 /// Converts a hook's body to an SQS message body, which must be non-empty text.
-fn raw_text(body: &[u8]) -> Result<&str, SinkError> {
+fn raw_text<'a>(config: &SinkConfig, body: &'a [u8]) -> Result<&'a str, SinkError> {
     let rejected = |code, cause: &str| {
-        let text = format!(
-            "SQS cannot carry this raw body: {cause}; use format = \"message\", or in Rust \
-             `with_format(Format::Message)`"
-        );
+        let remedy = match config.is_plain {
+            true => "encode it as text, such as JSON",
+            false => "use format = \"message\", or in Rust `with_format(Format::Message)`",
+        };
+        let text = format!("SQS cannot carry this raw body: {cause}; {remedy}");
         SinkError::permanent(code, text)
     };
     let text =
@@ -324,16 +331,6 @@ fn invalid_group_id(fault: InvalidId) -> SinkError {
         format!(
             "invalid message group id: {fault}; set message_group_id, or give the message a group \
              (the default group consists of the tenant and source)"
-        ),
-    )
-}
-
-fn invalid_deduplication_id(fault: InvalidId) -> SinkError {
-    SinkError::permanent(
-        "InvalidDeduplicationId",
-        format!(
-            "invalid deduplication id: {fault}; it consists of the hook id and the replay id, if \
-             any"
         ),
     )
 }

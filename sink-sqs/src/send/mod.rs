@@ -3,6 +3,7 @@
 mod attributes;
 pub(crate) mod batch;
 mod check;
+mod deduplication;
 pub(crate) mod message;
 mod reply;
 mod request;
@@ -91,11 +92,13 @@ enum Purpose {
 /// # Attributes
 ///
 /// Every attribute has the type `String`, and SQS allows ten per message. The library adds its own
-/// attributes, such as `ankusa_id`, which count toward the size of the message.
+/// attributes, such as `ankusa_id`, which count toward the size of the message. A
+/// [plain](SqsSink::plain) sink does not.
 ///
 /// In the raw format, the library omits as many of its attributes as necessary to make room for
-/// yours. In the message format, it can omit only `ankusa_ordering_key` and `ankusa_event_type`. It
-/// always sends its other five to eight attributes, which leaves two to five for you.
+/// yours and for the body. In the message format, it can omit only `ankusa_ordering_key` and
+/// `ankusa_event_type`. It always sends its other five to eight attributes, which leaves two to
+/// five for you.
 ///
 /// # Message groups and order
 ///
@@ -124,7 +127,8 @@ enum Purpose {
 /// five minutes. The sink sets that id on every message to a FIFO queue, which overrides the
 /// queue's `ContentBasedDeduplication`. Unless you
 /// [set your own](dispatch_api::Outgoing::deduplication_id), the id is
-/// [derived from the hook's id](dispatch_api::DeliveryContext::deduplication_id).
+/// [derived from the hook's id](dispatch_api::DeliveryContext::deduplication_id). A
+/// [plain](SqsSink::plain) sink sends only an id that you have set.
 #[derive(Clone)]
 pub struct SqsSink {
     config: SinkConfig,
@@ -275,11 +279,34 @@ impl SqsSink {
         WithFormat::<SinkOptions>::schema_with_attributes()
     }
 
-    /// Sets the option `format`.
+    /// Sets the option `format`. [`Format::Message`] undoes an earlier [`plain`](Self::plain).
     #[must_use]
     pub fn with_format(mut self, format: Format) -> Self {
         self.config.format = format;
+        self.config.is_plain &= format == Format::Raw;
         self
+    }
+
+    /// Makes the sink send only what the caller gave, as an AWS SDK does.
+    ///
+    /// - The body is the payload ([`Format::Raw`]).
+    /// - The attributes are the message's own, those of the option `attributes`, and an envelope's
+    ///   trace context if it fits. The library reserves none of a message's names, so a received
+    ///   message can be sent on with its attributes.
+    /// - A message has a deduplication id only if you
+    ///   [set one](dispatch_api::Outgoing::deduplication_id), so a FIFO queue's
+    ///   `ContentBasedDeduplication` applies. Messages with and without an id are sent in separate
+    ///   requests. The default group still applies.
+    ///
+    /// On a FIFO queue, a message without an id fails with `MissingDeduplicationId` if the queue
+    /// does not deduplicate by content. It also fails if it has a tenant, because the queue could
+    /// drop it as a copy of another tenant's message. A
+    /// [`Dispatcher`](dispatch_api::dispatch::Dispatcher) sets no such id, so do not give it a
+    /// plain sink for a FIFO queue.
+    #[must_use]
+    pub fn plain(mut self) -> Self {
+        self.config.is_plain = true;
+        self.with_format(Format::Raw)
     }
 
     /// Computes each message's group id with `group`, instead of the option `message_group_id`.
@@ -435,6 +462,7 @@ impl Sink for SqsSink {
             )
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
+        guarantees.supports_reserved_attributes = self.config.is_plain;
         if let Some(batch) = &self.config.batch {
             self.declare_queue(batch, &mut guarantees);
         }

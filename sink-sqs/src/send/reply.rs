@@ -6,6 +6,7 @@ use dispatch_api::batch::{Answer, BatchReply};
 use dispatch_api::retry::{Draw, throttle_after};
 use dispatch_api::{Outcome, Receipt, SinkError};
 
+use super::deduplication;
 use super::message::EncodedMessage;
 use crate::errors::{ReplyContext, SentMessage, is_too_long, not_json, unexpected};
 use crate::http::HttpReply;
@@ -64,7 +65,10 @@ pub(super) fn read_batch_reply(
     }
     for entry in response.failed {
         let error = match message_at(entry.index) {
-            Some(message) => sending(context, message, *draw).entry_error(&entry),
+            Some(message) => {
+                let error = sending(context, message, *draw).entry_error(&entry);
+                explain_missing_id(error, reply, message)
+            }
             None => not_json(),
         };
         answers.note(entry.index, Err(error));
@@ -89,7 +93,16 @@ fn request_error(
              claim check and lower inline_max_bytes (not with the raw format)",
         ));
     }
-    sending(context, message, draw).request_error()
+
+    let error = sending(context, message, draw).request_error();
+    explain_missing_id(error, reply, message)
+}
+
+fn explain_missing_id(error: SinkError, reply: &HttpReply, message: &EncodedMessage) -> SinkError {
+    match !message.has_deduplication_id && deduplication::is_requested_by(&error) {
+        true => reply.identify(deduplication::required_by_queue()),
+        false => error,
+    }
 }
 
 fn sending<'a>(

@@ -144,10 +144,11 @@ impl BatchSender for QueueSender {
         }
         self.telemetry.batch_left(messages.len(), flush);
         let mut answers = Vec::<Answer>::with_capacity(messages.len());
-        // A batch needs several requests if its sinks differ in endpoint or timeout. Send them
-        // sequentially, because a message group may span requests.
+        // A batch needs several requests if its sinks differ in endpoint or timeout, or if only
+        // some messages have a deduplication id. Send them sequentially, because a message group
+        // may span requests.
         let mut waiting: VecDeque<_> = messages
-            .chunk_by(|one, next| one.sink.can_share_request(&next.sink))
+            .chunk_by(EncodedMessage::can_share_request)
             .collect();
 
         let is_retryable = |it: &Answer| it.as_ref().is_err_and(|it| it.class().is_retryable());
