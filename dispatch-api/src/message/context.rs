@@ -54,7 +54,8 @@ pub struct DeliveryContext {
     pub(crate) requires_claim: bool,
     /// The caller has applied the claim check, so the sink must not.
     pub(crate) is_checked_in: bool,
-    forward_headers: Arc<HeaderForwarding>,
+    /// `None` stands for the default, which saves every send an allocation.
+    forward_headers: Option<Arc<HeaderForwarding>>,
     origin: Option<Arc<Origin>>,
     redelivery: Option<Arc<Redelivery>>,
     /// Distinguishes this sink's copy of the hook within a deduplication scope.
@@ -83,7 +84,7 @@ impl DeliveryContext {
             claim: None,
             requires_claim: false,
             is_checked_in: false,
-            forward_headers: Arc::default(),
+            forward_headers: None,
             origin: None,
             redelivery: None,
             sink_mark: None,
@@ -127,7 +128,7 @@ impl DeliveryContext {
     /// Sets which headers are forwarded with the message.
     #[must_use]
     pub fn with_forward_headers(mut self, forwarding: impl Into<Arc<HeaderForwarding>>) -> Self {
-        self.forward_headers = forwarding.into();
+        self.forward_headers = Some(forwarding.into());
         self
     }
 
@@ -341,7 +342,8 @@ impl DeliveryContext {
     /// Returns which headers are forwarded with the message.
     #[must_use]
     pub fn forward_headers(&self) -> &HeaderForwarding {
-        &self.forward_headers
+        let chosen = self.forward_headers.as_deref();
+        chosen.unwrap_or(&HeaderForwarding::Default)
     }
 
     /// Returns the publishing instance.

@@ -1,4 +1,4 @@
-//! A `Sender` over sink-sqs, as an application uses it: plain payloads with one attribute.
+//! A `Sender` over sink-sqs, as an application uses it: raw payloads with one attribute.
 
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, Outgoing, Sender};
@@ -10,6 +10,10 @@ use crate::Failure;
 
 /// Creates a sender with the defaults of `SqsSink::for_queue`.
 pub(crate) fn sender(queue_url: &str) -> Result<Sender, Failure> {
+    Ok(Sender::new(application_sink(queue_url)?))
+}
+
+pub(crate) fn application_sink(queue_url: &str) -> Result<SqsSink, Failure> {
     let options = SinkOptions {
         access_key_id: Some(KEY_ID.to_owned()),
         secret_access_key: Some(SECRET.to_owned()),
@@ -18,7 +22,7 @@ pub(crate) fn sender(queue_url: &str) -> Result<Sender, Failure> {
         ..SinkOptions::default()
     };
     let sink = SqsSink::for_queue_with(queue_url, options, &HostServices::new())?;
-    Ok(Sender::new(sink))
+    Ok(sink)
 }
 
 /// Copies the body, as the SDK's client has to.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::case::{Case, Workload};
 use crate::Failure;
-use crate::client::sender::{as_outgoing, sender};
+use crate::client::sender::{application_sink, as_outgoing, sender};
 use crate::client::{endpoint, queue_url};
 use crate::compare::Choice;
 use crate::latency;
@@ -24,6 +24,8 @@ use crate::workload::github_hooks;
 pub(crate) enum Client {
     /// A Sender over `SqsSink::for_queue`
     Sender,
+    /// The same with `SqsSink::plain`, which adds no attributes
+    Plain,
     /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers
     Sdk,
 }
@@ -32,8 +34,13 @@ impl Choice for Client {
     fn title(self) -> String {
         String::from(match self {
             Self::Sender => "`Sender`",
+            Self::Plain => "`Sender`, plain",
             Self::Sdk => "SDK loop",
         })
+    }
+
+    fn is_in_baseline(self) -> bool {
+        self != Self::Plain
     }
 }
 
@@ -85,6 +92,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timing = tokio::runtime::Runtime::new()?.block_on(async {
         match options.client {
             Client::Sender => measure(sender(&queue_url(&endpoint))?, workload).await,
+            Client::Plain => {
+                let sink = application_sink(&queue_url(&endpoint))?.plain();
+                measure(Sender::new(sink), workload).await
+            }
             #[cfg(feature = "peers")]
             Client::Sdk => measure(super::sdk::Sdk::new(&endpoint, workload), workload).await,
             #[cfg(not(feature = "peers"))]
