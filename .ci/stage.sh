@@ -269,6 +269,9 @@ on_moto() {
     step "the examples send and consume, with boto3 at the other end"
     scripts/python.sh scripts/integration/sqs_examples.py "$SQS_EMULATOR_URL" "$(target_dir)/debug/examples"
 
+    step "plain messages, beside those of boto3"
+    scripts/python.sh scripts/integration/plain_messages.py "$SQS_EMULATOR_URL" "$(target_dir)/debug/examples"
+
     step "large bodies in an S3 bucket"
     env "${s3[@]}" scripts/python.sh -c 'import boto3; boto3.client("s3").create_bucket(Bucket="claims")'
     env "${s3[@]/#/TEST_ENV_}" CLAIMS=s3://claims/hooks scripts/run_tests.py dispatcher/it -- serve::a_large_body

@@ -116,7 +116,7 @@ async fn a_raw_body_arrives_unchanged_or_fails_permanently_with_the_cause() {
         (vec![], "empty"),
         (vec![0xff], "not UTF-8"),
         (vec![0], "U+0000"),
-        (vec![b'x'; 1 << 20], "maximum of 1048576"),
+        (vec![b'x'; (1 << 20) + 1], "maximum of 1048576"),
     ] {
         let error = sink.deliver(&envelope_of(body), &ctx()).await.unwrap_err();
         assert_eq!(error.class().as_str(), "permanent");

@@ -23,6 +23,7 @@ mod credentials;
 mod delivery;
 mod fan_out;
 mod host_identity;
+mod plain;
 mod public_api;
 mod queue_options;
 mod raw;
