@@ -13,7 +13,7 @@ excludes() { # PATTERN CARGO_ARGUMENT...
 }
 
 excludes 'sqlite|postgres|testkit' --package worker --all-features
-excludes 'postgres|nats|testkit|quick-xml' --package dispatcher --no-default-features
+excludes 'postgres|nats|testkit|quick-xml|aws-sdk-sso' --package dispatcher --no-default-features
 excludes 'aws-lc|ring ' --package dispatch-api
 
 # In every other step, a plugin turns on the feature `aws-lc-rs`.

@@ -1,6 +1,7 @@
 //! Signs and sends one SQS request.
 
 mod clock_skew;
+mod lambda;
 mod signing;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(crate) struct Client {
     signer: Arc<Signer>,
     skew: Arc<ClockSkew>,
     services: HostServices,
+    is_in_lambda: bool,
     /// Names the option that sets the timeout, for error messages.
     time_limit: Arc<str>,
     max_reply_bytes: usize,
@@ -63,6 +65,7 @@ impl Client {
             signer: Arc::new(Signer::new(&connection.endpoint, &connection.region)),
             skew: Arc::default(),
             services: services.clone(),
+            is_in_lambda: lambda::is_host(services),
             time_limit: time_limit.into(),
             max_reply_bytes: MAX_REPLY_BYTES,
             identity: identity.into(),
@@ -186,9 +189,13 @@ impl Client {
             wall,
             instant: Instant::now(),
         };
-        let headers = self
+        let mut headers = self
             .signer
             .headers(target, &body, signed.at, &credentials)?;
+        if self.is_in_lambda {
+            lambda::add_trace_id(&mut headers, &self.services);
+        }
+
         let endpoint = &self.connection.endpoint;
         let reply = self
             .pool

@@ -1,5 +1,8 @@
 //! Chooses the endpoint and the region from the options, the queue's URL and the environment.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
 use dispatch_api::plugin::{HostServices, Problems};
 use url::Url;
 
@@ -7,8 +10,9 @@ use super::queue_url::{QueueUrl, aws_region, is_region, origin, parse_endpoint};
 use crate::host_identity::host_region;
 use crate::region::{EndpointVariant, regional_endpoint};
 
-/// `AWS_ENDPOINT_URL` is deliberately ignored: users set it for their claim store alone.
 const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL_SQS";
+/// Deliberately ignored: users set it for their claim store alone.
+const GENERAL_VARIABLE: &str = "AWS_ENDPOINT_URL";
 
 /// The options that locate a queue.
 pub(super) struct Location<'a> {
@@ -47,20 +51,20 @@ impl<'a> Location<'a> {
             (None, None) => (self.queue_key, None),
         };
         let region = self.region(endpoint.as_ref(), services, problems)?;
-        let is_name_at_aws = endpoint.is_none() && self.queue.is_none() && problems.is_empty();
-        if is_name_at_aws && services.env("AWS_ENDPOINT_URL").is_some() {
-            tracing::warn!(
-                "AWS_ENDPOINT_URL does not apply to SQS, so this queue is looked up on AWS: for an \
-                 emulator, set endpoint or {ENDPOINT_VARIABLE}"
-            );
-        }
+
         let written_url = self.queue.filter(|queue| !queue.is_from_arn());
         let endpoint = endpoint
             .or_else(|| written_url.map(QueueUrl::url).map(origin))
             .or_else(|| regional_endpoint(&region, EndpointVariant::from_environment(services)))
             .ok_or("missing: this region's endpoint is unknown; set it, or use the queue's URL");
+        let endpoint = problems.ok_at("endpoint", endpoint)?;
+
+        // The SDKs also prefer an explicit endpoint to the variables, so that is no surprise.
+        if self.endpoint.is_none() && problems.is_empty() {
+            warn_of_ignored_variable(&endpoint, services);
+        }
         Some(Target {
-            endpoint: problems.ok_at("endpoint", endpoint)?,
+            endpoint,
             region,
             set_by,
         })
@@ -101,6 +105,33 @@ impl<'a> Location<'a> {
         problems.add("region", problem);
         None
     }
+}
+
+/// Warns if an AWS SDK would follow a variable to another server than `endpoint`.
+fn warn_of_ignored_variable(endpoint: &Url, services: &HostServices) {
+    let read = |name: &'static str| Some((name, services.env(name)?));
+    let Some((name, value)) = read(ENDPOINT_VARIABLE).or_else(|| read(GENERAL_VARIABLE)) else {
+        return;
+    };
+    if Url::parse(&value).is_ok_and(|url| url.origin() == endpoint.origin()) {
+        return;
+    }
+
+    // A program may validate its options before it starts to log, which must not count.
+    if tracing::enabled!(tracing::Level::WARN) && !is_first_report(value) {
+        return;
+    }
+    tracing::warn!(
+        "{name} is ignored, and SQS requests go to {endpoint}: to choose the server, set the \
+         option endpoint, or set {ENDPOINT_VARIABLE} and give the queue's ARN"
+    );
+}
+
+/// The state belongs to the process, like the variable. A host may build a sink for each tenant.
+fn is_first_report(value: String) -> bool {
+    static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+    reported.insert(value)
 }
 
 /// For a sink without keys of its own. Its requests carry the host's session token and a signature

@@ -56,6 +56,7 @@ fn profiles(world: &World) -> String {
          [profile invalid]\nrole_arn = {ROLE}\ncredential_source = Nowhere\n\
          [profile sso]\nsso_session = work\nsso_account_id = 1\nsso_role_name = sender\n\
          [sso-session work]\nsso_region = us-east-1\nsso_start_url = {origin}\n\
+         [profile login]\nlogin_session = arn:aws:iam::123456789012:user/ada\n\
          [profile refused]\nservices = local\nrole_arn = {ROLE}/refused\nsource_profile = keys\n"
     )
 }
@@ -178,6 +179,7 @@ async fn a_sender_retries_only_credentials_that_can_be_refreshed() {
     for (options, cause) in [
         (profile(&world, "invalid"), "InvalidCredentials"),
         (profile(&world, "sso"), sso),
+        (profile(&world, "login"), "export-credentials --profile"),
         (profile(&world, "keys"), "ExpiredToken"),
         (own_keys, "ExpiredToken"),
     ] {

@@ -21,6 +21,7 @@ mod consuming_telemetry;
 #[cfg(feature = "default-chain")]
 mod credentials;
 mod delivery;
+mod environment;
 mod fan_out;
 mod host_identity;
 mod plain;

@@ -11,7 +11,9 @@ use aws_sdk_sts::operation::assume_role_with_web_identity::AssumeRoleWithWebIden
 use dispatch_api::plugin::shown;
 use dispatch_api::{Outcome, SinkError};
 
-use crate::identity::errors::{HOST_STEP, StsError, causes, io_cause, provider_failed};
+use crate::identity::errors::{
+    HOST_STEP, StsError, causes, invalid_credentials, io_cause, provider_failed,
+};
 
 /// The kinds of policy that AWS names as the cause of a denial.
 const POLICIES: [&str; 8] = [
@@ -24,6 +26,11 @@ const POLICIES: [&str; 8] = [
     "trust policy",
     "VPC endpoint policy",
 ];
+
+/// It takes a second profile, because `login_session` outranks `credential_process` within one.
+const LOGIN_REMEDY: &str = "a profile of `aws login` cannot be used directly: add a second profile \
+    with `credential_process = aws configure export-credentials --profile NAME --format process`, \
+    where NAME is the first one, and select it with AWS_PROFILE or the option profile";
 
 /// Converts the error of a provider of the host identity, which may itself have called STS.
 pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkError {
@@ -46,6 +53,7 @@ pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkE
             let cause = "the SSO login is missing or has expired: run `aws sso login`";
             StsError::new(cause).into_error(&step, "").lasting()
         }
+        None if causes(error).any(is_unsupported_login) => invalid_credentials(LOGIN_REMEDY),
         None if is_invalid_profile(error) => {
             let text = provider_failed(error, provider).text().to_owned();
             SinkError::transient(Outcome::NotStored, "InvalidCredentials", text)
@@ -65,6 +73,10 @@ fn needs_sso_login(cause: &(dyn Error + 'static)) -> bool {
         || text.starts_with("failed to load the cached SSO token")
         || text.starts_with("UnauthorizedException")
         || (text.starts_with("failed to read") && text.contains("sso/cache"))
+}
+
+fn is_unsupported_login(cause: &(dyn Error + 'static)) -> bool {
+    cause.to_string().contains("`credentials-login` feature")
 }
 
 fn is_invalid_profile(error: &CredentialsError) -> bool {
