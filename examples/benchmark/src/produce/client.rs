@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::case::{Case, Workload};
+use super::producer::Producer;
 use crate::Failure;
 use crate::client::sender::{application_sink, as_outgoing, sender};
 use crate::client::{endpoint, queue_url};
@@ -60,13 +61,6 @@ pub(super) struct Timing {
     pub(super) elapsed: Duration,
     pub(super) cpu: Duration,
     pub(super) p99_ms: f64,
-}
-
-pub(super) trait Producer: Send + Sync + 'static {
-    /// Returns the number of hooks that `produce` is given at a time.
-    fn batch_size(&self) -> usize;
-
-    fn produce(&self, hooks: &[Envelope]) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
 impl Producer for Sender {

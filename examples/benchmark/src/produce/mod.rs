@@ -2,6 +2,7 @@
 
 mod case;
 pub(crate) mod client;
+mod producer;
 #[cfg(feature = "peers")]
 mod sdk;
 mod trial;

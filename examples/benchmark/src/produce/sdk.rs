@@ -5,7 +5,7 @@ use aws_sdk_sqs::config::retry::RetryConfig;
 use dispatch_api::Envelope;
 
 use super::case::Workload;
-use super::client::Producer;
+use super::producer::Producer;
 use crate::Failure;
 use crate::client::queue_url;
 use crate::client::sdk::{MAX_BATCH, as_payload, config, send_batch, send_payload};
