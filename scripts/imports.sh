@@ -18,6 +18,7 @@ found=$(
     # Plugins are examples for outsiders. plugin_copies.sh also rejects hidden names, but has to compile.
     grep -rn __private sink-sqs examples/sink-* --include='*.rs' || true
     allowed sink-sqs <<'END'
+handle host_identity options receive region send
 send client errors http identity options telemetry wire
 receive client errors options telemetry wire
 client credentials errors http identity

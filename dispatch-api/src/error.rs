@@ -35,7 +35,10 @@ pub enum ErrorClass {
 /// Whether a `RetryAfter` error with this code comes from the sink itself, which sent nothing.
 #[must_use]
 pub fn is_deferral(code: &str) -> bool {
-    matches!(code, "BatchQueueFull" | "CredentialsPending")
+    matches!(
+        code,
+        "BatchQueueFull" | "CredentialsPending" | "LookupPending"
+    )
 }
 
 impl ErrorClass {

@@ -12,8 +12,8 @@ use dispatch_api::plugin::{Extension, HostServices};
 /// Every sink and source that is built with these services uses them, to sign requests or to assume
 /// its role, unless its options have keys or a `profile`. Set the identity before you build them.
 ///
-/// The provider is that of an `SdkConfig`, as [the crate's documentation](crate#credentials) shows,
-/// or your own implementation of the trait in version 1 of the crate `aws-credential-types`:
+/// The provider is the result of `SdkConfig::credentials_provider`, or your own implementation
+/// of the trait in version 1 of the crate `aws-credential-types`:
 ///
 /// ```
 /// use aws_credential_types::Credentials;

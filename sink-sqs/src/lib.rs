@@ -17,6 +17,8 @@
 //! | Send requests in flight | 128 at first; adapts to the queue | 8 |
 //! | Settlements per request | Up to 10 | 1 |
 //!
+//! [`SqsQueue::send`] always has the defaults of `for_queue`, and is [plain](SqsSink::plain).
+//!
 //! `from_options` takes a JSON object. For a sink, the object can also have the keys `format` and
 //! `attributes`.
 //!
@@ -48,22 +50,9 @@
 //!
 //! With the option `assume_role`, these credentials are used to assume the role, and the role's
 //! session signs the requests. The default chain, `profile` and `assume_role` need the Cargo
-//! feature `default-chain`, which is on by default. IAM Identity Center profiles need the feature
-//! `sso`.
+//! feature `default-chain`, and IAM Identity Center profiles need `sso`. Both are default features.
 //!
-//! If your application already uses the AWS SDK, you can reuse the provider and the region of its
-//! `SdkConfig`. The SDK's endpoint, HTTP client and retry settings do not apply to this crate.
-//!
-//! ```rust
-//! # #[cfg(feature = "default-chain")]
-//! fn services(config: &aws_config::SdkConfig) -> Option<dispatch_api::plugin::HostServices> {
-//!     let mut identity = sink_sqs::HostIdentity::new(config.credentials_provider()?);
-//!     if let Some(region) = config.region() {
-//!         identity = identity.with_region(region);
-//!     }
-//!     Some(dispatch_api::plugin::HostServices::new().with_extension(identity))
-//! }
-//! ```
+//! If your application already has an `SdkConfig`, pass it to [`SqsQueue::from_sdk_config`].
 //!
 //! Build all sinks and queue sources with clones of one `HostServices`, so that they share root
 //! certificates, credentials and role sessions. Set a region for the host too, for example with
@@ -112,8 +101,8 @@
 //! ## Connections
 //!
 //! Connections are replaced after a minute, so that a busy client follows a DNS change. To use a
-//! proxy, set it in [`HttpOptions`]. The client ignores the proxy environment variables, and does
-//! not support proxy authentication.
+//! proxy, set it in [`HttpOptions`]. Only [`SqsQueue::from_sdk_config`] follows the proxy
+//! environment variables. Proxy authentication is not supported.
 //!
 #![doc = include_str!("errors.md")]
 //!
@@ -150,6 +139,7 @@ mod compat;
 mod credentials;
 mod error_codes;
 mod errors;
+mod handle;
 mod host_identity;
 mod http;
 mod identity;
@@ -164,7 +154,12 @@ use std::sync::Arc;
 
 use dispatch_api::Sink;
 use dispatch_api::consume::SourcePlugin;
-use dispatch_api::plugin::{Fingerprint, HostServices, Problems, SinkPlugin};
+pub use dispatch_api::consume::{
+    Batch, Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, SourceError,
+};
+use dispatch_api::plugin::{Fingerprint, SinkPlugin};
+pub use dispatch_api::plugin::{HostServices, Problems};
+pub use dispatch_api::{Outgoing, Receipt, Sender, SinkError};
 use serde_json::Value;
 
 #[doc(hidden)]
@@ -172,7 +167,7 @@ pub use crate::compat::{SqsQueueBuilder, SqsSinkConfig, SqsSinkConfigBuilder};
 pub use crate::host_identity::HostIdentity;
 use crate::identity::host_fingerprint;
 pub use crate::options::{AssumeRoleOptions, HttpOptions, QueueOptions, SinkOptions};
-pub use crate::receive::SqsQueue;
+pub use crate::receive::{Depth, SqsQueue};
 pub use crate::send::SqsSink;
 
 /// The plugin of kind `sqs`, for [`Registry::with`](dispatch_api::plugin::Registry::with).

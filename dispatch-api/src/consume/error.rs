@@ -76,6 +76,12 @@ impl SourceError {
         self.error.class()
     }
 
+    /// Whether waiting is unlikely to repair the fault. See [`SinkError::lasting`].
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        self.error.is_lasting()
+    }
+
     /// Returns the stable name of the fault.
     #[must_use]
     pub fn code(&self) -> &str {

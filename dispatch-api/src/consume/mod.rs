@@ -20,6 +20,7 @@ mod outage;
 mod payload;
 mod rate;
 pub(crate) mod receive;
+mod received_batch;
 mod registry;
 mod settings;
 mod source;
@@ -36,6 +37,7 @@ pub use self::log::LogObserver;
 pub use self::meter::SourceMeter;
 pub use self::payload::PayloadError;
 pub use self::receive::{Polled, Poller, receive_detached};
+pub use self::received_batch::Batch;
 pub use self::registry::{BuildSource, BuiltSource, LINKED_SOURCES, SourcePlugin, SourceRegistry};
 pub use self::settings::{ConsumerReport, ConsumerSettings};
 pub use self::source::{

@@ -173,7 +173,7 @@ impl SqsApi {
         &self,
         queue_name: &str,
         account: Option<&str>,
-    ) -> Result<String, SourceError> {
+    ) -> Result<String, SinkError> {
         let request = GetQueueUrl {
             queue_name,
             account,
@@ -181,14 +181,23 @@ impl SqsApi {
         let reply: QueueUrlReply = self
             .call(GET_QUEUE_URL, queue_name, &request, self.deadline())
             .await?;
-        reply.queue_url.ok_or_else(|| not_json().into())
+        reply.queue_url.ok_or_else(not_json)
     }
 
     /// Fetches the attributes needed to open a subscription.
     pub(super) async fn attributes(&self, queue_url: &str) -> Result<QueueAttributes, SourceError> {
+        let names = &["QueueArn", "RedrivePolicy", "VisibilityTimeout"];
+        self.named_attributes(queue_url, names).await
+    }
+
+    pub(super) async fn named_attributes(
+        &self,
+        queue_url: &str,
+        attribute_names: &'static [&'static str],
+    ) -> Result<QueueAttributes, SourceError> {
         let request = GetQueueAttributes {
             queue_url,
-            attribute_names: &["QueueArn", "RedrivePolicy", "VisibilityTimeout"],
+            attribute_names,
         };
         let reply: QueueAttributesReply = self
             .call(GET_QUEUE_ATTRIBUTES, queue_url, &request, self.deadline())
@@ -227,11 +236,12 @@ impl QueueAttributes {
     }
 
     pub(super) fn visibility_timeout(&self) -> Result<Duration, SourceError> {
-        let seconds = self.0.get("VisibilityTimeout");
-        let seconds = seconds.and_then(|text| text.parse().ok());
-        seconds
-            .map(Duration::from_secs)
-            .ok_or_else(|| incomplete("VisibilityTimeout"))
+        self.number("VisibilityTimeout").map(Duration::from_secs)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Result<u64, SourceError> {
+        let number = self.0.get(name).and_then(|text| text.parse().ok());
+        number.ok_or_else(|| incomplete(name))
     }
 }
 

@@ -4,23 +4,25 @@ mod api;
 mod attempt_ids;
 mod delivery;
 mod options;
+mod pull;
 mod redrive;
 mod settler;
 mod subscription;
 mod visibility;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::ErrorClass;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
 use dispatch_api::plugin::{HostServices, Problems};
+use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
 
 use self::api::SqsApi;
 use self::options::SourceOptions;
+pub use self::pull::Depth;
 use self::redrive::{AttemptLimit, RedrivePolicy, SourceQueue};
 use self::subscription::{OpenedQueue, RECEIVE_MARGIN, SqsSubscription};
 use crate::client::Client;
@@ -32,9 +34,12 @@ use crate::telemetry::QueueTelemetry;
 /// escaping can triple, and their attributes.
 const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 
-/// A queue source that consumes one SQS queue. It does not contact SQS until it is opened.
+/// An application's handle on one SQS queue. It does not contact SQS until it is used.
 ///
-/// Pass it to [`Consumer::run_until`](dispatch_api::consume::Consumer::run_until). The consumer
+/// Use it to [send](Self::send), to [receive a batch](Self::receive) and to read the
+/// [depth](Self::depth). Clones share their connections and requests.
+///
+/// It is also a queue source for [`Consumer::run_until`](crate::Consumer::run_until). The consumer
 /// waits for a queue that is missing, and opens the queue again if it is deleted and recreated. The
 /// `Debug` output omits credentials.
 ///
@@ -128,14 +133,19 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// of them could receive the message again and use up another attempt.
 #[derive(Clone)]
 pub struct SqsQueue {
-    config: Arc<QueueConfig>,
+    pub(crate) options: Arc<QueueOptions>,
+    pub(crate) config: Arc<QueueConfig>,
     client: Client,
-    services: HostServices,
+    pub(crate) services: HostServices,
     fifo_batches: bool,
+    resolved_url: Arc<OnceLock<String>>,
+    pub(crate) sender: Arc<OnceLock<Sender>>,
+    /// Serves [`SqsQueue::receive`]. A consumer opens its own.
+    subscription: Arc<OnceLock<SqsSubscription>>,
 }
 
 impl SqsQueue {
-    /// Creates a source from a queue's URL, ARN or name, without network access. It uses the
+    /// Creates a handle from a queue's URL, ARN or name, without network access. It uses the
     /// ordinary [AWS credentials](crate#credentials), and deletes messages in batches.
     ///
     /// # Errors
@@ -187,6 +197,10 @@ impl SqsQueue {
             config: Arc::new(config),
             services: services.clone(),
             fifo_batches: options.fifo_batches,
+            options: Arc::new(options.queue),
+            resolved_url: Arc::default(),
+            sender: Arc::default(),
+            subscription: Arc::default(),
         })
     }
 
@@ -206,6 +220,10 @@ impl SqsQueue {
     /// The setting has no effect on a standard queue, or if the redrive policy cannot be read.
     #[must_use]
     pub fn fifo_batches(mut self, in_batches: bool) -> Self {
+        if in_batches != self.fifo_batches {
+            // Earlier clones keep their setting.
+            self.subscription = Arc::default();
+        }
         self.fifo_batches = in_batches;
         self
     }
@@ -242,6 +260,92 @@ impl SqsQueue {
         self.config.visibility_timeout
     }
 
+    /// Returns a clone that keeps neither the sender nor the subscription alive.
+    pub(crate) fn detached(&self) -> Self {
+        Self {
+            sender: Arc::default(),
+            subscription: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn known_url(&self) -> Option<&str> {
+        match &self.config.queue {
+            QueueRef::Url(url) => Some(url.as_str()),
+            QueueRef::Name(_) => self.resolved_url.get().map(String::as_str),
+        }
+    }
+
+    pub(crate) async fn url(&self) -> Result<&str, SinkError> {
+        if let Some(url) = self.known_url() {
+            return Ok(url);
+        }
+
+        let url = self.api().queue_url(self.name(), None).await?;
+        Ok(self.resolved_url.get_or_init(|| url))
+    }
+
+    fn api(&self) -> SqsApi {
+        let timeout = self.config.connection.timeout;
+        let time_limit = format!("timeout_ms is {}", timeout.as_millis());
+        SqsApi {
+            client: self.client.clone().with_time_limit(&time_limit),
+            timeout,
+            services: self.services.clone(),
+            telemetry: QueueTelemetry::new(self.name()),
+        }
+    }
+
+    async fn open_queue(
+        &self,
+        plan: &SubscriptionPlan,
+        wait: Duration,
+    ) -> Result<OpenedQueue, SourceError> {
+        let name = self.name();
+        let redrive = RedrivePolicy::declared(name, plan)?;
+        let api = self.api();
+        let url = match &self.config.queue {
+            QueueRef::Url(url) => url.as_str().to_owned(),
+            QueueRef::Name(name) => api.queue_url(name, None).await?,
+        };
+        let QueueSettings {
+            visibility_timeout,
+            attempt_limit,
+        } = self.resolve_settings(&api, &url, redrive).await?;
+        if attempt_limit == AttemptLimit::Unknown {
+            tracing::warn!(
+                queue = name,
+                "cannot read the queue's redrive policy, so drop deletes a message even on its \
+                 last attempt: allow sqs:GetQueueAttributes"
+            );
+        }
+
+        let time_limit = format!(
+            "the receive timeout is {} s (wait_ms plus {} s)",
+            (wait + RECEIVE_MARGIN).as_secs(),
+            RECEIVE_MARGIN.as_secs(),
+        );
+        let client = self.client.clone().with_time_limit(&time_limit);
+        let receiving = SqsApi {
+            client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),
+            ..api.clone()
+        };
+        // Without the policy, the consumer cannot tell which messages a release would dead-letter.
+        let batches_groups =
+            self.fifo_batches && self.is_fifo() && attempt_limit != AttemptLimit::Unknown;
+        Ok(OpenedQueue {
+            name: name.to_owned(),
+            url: url.into(),
+            wait,
+            visibility_timeout,
+            attempt_limit,
+            receiving,
+            api,
+            settles_in_batches: self.config.batch_settlement || batches_groups,
+            batches_groups,
+        })
+    }
+
     /// Combines the options with the queue's attributes, and writes a declared redrive policy.
     async fn resolve_settings(
         &self,
@@ -259,6 +363,9 @@ impl SqsQueue {
                     visibility_timeout,
                     attempt_limit: AttemptLimit::Unknown,
                 });
+            }
+            (Err(error), None) if error.code() == "AccessDenied" && declared.is_none() => {
+                return Err(suggest_visibility(&error));
             }
             (attributes, _) => attributes?,
         };
@@ -294,6 +401,20 @@ impl SqsQueue {
     }
 }
 
+fn suggest_visibility(denied: &SourceError) -> SourceError {
+    let remedy = "to receive without sqs:GetQueueAttributes, set the option visibility_ms";
+    let text = format!("{}; {remedy}", denied.text());
+
+    let mut error = SourceError::new(denied.class(), "AccessDenied", text);
+    if let Some(status) = denied.status() {
+        error = error.with_status(status);
+    }
+    match denied.request_id() {
+        Some(id) => error.with_request_id(id),
+        None => error,
+    }
+}
+
 struct QueueSettings {
     visibility_timeout: Duration,
     attempt_limit: AttemptLimit,
@@ -308,56 +429,8 @@ pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSou
 #[async_trait]
 impl Source for SqsQueue {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
-        let name = self.name();
-        let redrive = RedrivePolicy::declared(name, plan)?;
-        let timeout = self.config.connection.timeout;
-        let time_limit = format!("timeout_ms is {}", timeout.as_millis());
-        let api = SqsApi {
-            client: self.client.clone().with_time_limit(&time_limit),
-            timeout,
-            services: self.services.clone(),
-            telemetry: QueueTelemetry::new(name),
-        };
-        let url = match &self.config.queue {
-            QueueRef::Url(url) => url.as_str().to_owned(),
-            QueueRef::Name(name) => api.queue_url(name, None).await?,
-        };
-        let QueueSettings {
-            visibility_timeout,
-            attempt_limit,
-        } = self.resolve_settings(&api, &url, redrive).await?;
-        if attempt_limit == AttemptLimit::Unknown {
-            tracing::warn!(
-                queue = name,
-                "cannot read the queue's redrive policy, so drop deletes a message even on its \
-                 last attempt: allow sqs:GetQueueAttributes"
-            );
-        }
-        let wait = self.config.wait;
-        let time_limit = format!(
-            "the receive timeout is {} s (wait_ms plus {} s)",
-            (wait + RECEIVE_MARGIN).as_secs(),
-            RECEIVE_MARGIN.as_secs(),
-        );
-        let client = self.client.clone().with_time_limit(&time_limit);
-        let receiving = SqsApi {
-            client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),
-            ..api.clone()
-        };
-        // Without the policy, the consumer cannot tell which messages a release would dead-letter.
-        let batches_groups =
-            self.fifo_batches && self.is_fifo() && attempt_limit != AttemptLimit::Unknown;
-        Ok(Arc::new(SqsSubscription::new(OpenedQueue {
-            name: name.to_owned(),
-            url: url.into(),
-            wait,
-            visibility_timeout,
-            attempt_limit,
-            receiving,
-            api,
-            settles_in_batches: self.config.batch_settlement || batches_groups,
-            batches_groups,
-        })?))
+        let queue = self.open_queue(plan, self.config.wait).await?;
+        Ok(Arc::new(SqsSubscription::new(queue)?))
     }
 
     fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {

@@ -200,7 +200,8 @@ impl RedrivePolicy {
         let url = match &self.dead_letter {
             DeadLetter::Queue(QueueRef::Url(url)) => url.as_str().to_owned(),
             DeadLetter::Queue(QueueRef::Name(name)) => {
-                api.queue_url(name, None).await.map_err(missing)?
+                let url = api.queue_url(name, None).await;
+                url.map_err(|error| missing(error.into()))?
             }
             DeadLetter::Arn { arn, .. }
                 if split_arn(arn).0 != split_arn(source.attributes.arn()?).0 =>
@@ -210,7 +211,7 @@ impl RedrivePolicy {
             }
             DeadLetter::Arn { name, account, .. } => {
                 let url = api.queue_url(name, Some(account)).await;
-                url.map_err(missing)?
+                url.map_err(|error| missing(error.into()))?
             }
         };
         let attributes = api.attributes(&url).await.map_err(missing)?;

@@ -18,6 +18,7 @@ use super::delivery::{FifoBatch, SettleContext, SqsDelivery};
 use super::redrive::AttemptLimit;
 use super::settler::{QueueCalls, Settler};
 use super::visibility::VisibilityExtender;
+use crate::options::whole_seconds;
 use crate::wire::digest;
 use crate::wire::{
     MAX_BATCH_ENTRIES, RECEIVE_MESSAGE, ReceiveMessage, ReceiveReply, ReceivedMessage, TRACE_HEADER,
@@ -45,7 +46,7 @@ pub(super) struct OpenedQueue {
 #[derive(Debug)]
 pub(super) struct SqsSubscription {
     receiver: Arc<MessageReceiver>,
-    poller: Poller,
+    pub(super) poller: Poller,
 }
 
 struct MessageReceiver {
@@ -146,7 +147,8 @@ impl Subscription for SqsSubscription {
     }
 
     fn limit_wait(&self, limit: Duration) {
-        self.poller.limit_wait(limit);
+        // A poll rounds its wait up, which must not exceed the limit.
+        self.poller.limit_wait(Duration::from_secs(limit.as_secs()));
     }
 
     fn begin_shutdown(&self) {
@@ -168,7 +170,7 @@ impl Subscription for SqsSubscription {
 impl MessageReceiver {
     /// Makes one `ReceiveMessage` request.
     async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
-        let max = max.min(self.max);
+        let (max, wait) = (max.min(self.max), whole_seconds(wait));
         let queue = &self.queue;
         let asked = Instant::now();
         let attempt = self.attempt_ids.as_ref().map(|ids| ids.next(max));

@@ -23,6 +23,7 @@ mod credentials;
 mod delivery;
 mod environment;
 mod fan_out;
+mod handle;
 mod host_identity;
 mod plain;
 mod public_api;
@@ -35,6 +36,7 @@ mod resending;
 #[cfg(feature = "default-chain")]
 mod roles;
 mod routes;
+mod sdk_config;
 mod sender;
 mod settlement;
 mod skew;

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use dispatch_api::message::Redelivery;
+use dispatch_api::plugin::HostServices;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
@@ -109,6 +110,8 @@ pub(super) struct Broker {
 struct State {
     queues: BTreeMap<String, Queue>,
     begun: Instant,
+    /// The wall time at `begun`.
+    begun_at: SystemTime,
     advanced: Duration,
     stored: u64,
     /// The index of the vault's current key. The keys that the vault held earlier have expired.
@@ -131,6 +134,7 @@ struct Queue {
 #[derive(Debug)]
 struct Message {
     number: u64,
+    sent_at: SystemTime,
     /// The time at which the message's delay ends.
     visible_at: Instant,
     stored: StoredMessage,
@@ -176,6 +180,7 @@ impl Broker {
             state: Mutex::new(State {
                 queues: BTreeMap::new(),
                 begun: Instant::now(),
+                begun_at: HostServices::new().now(),
                 advanced: Duration::ZERO,
                 stored: 0,
                 in_vault: FIRST_OF_VAULT,
@@ -538,6 +543,7 @@ impl State {
         self.stored += 1;
         let message = Message {
             number: self.stored,
+            sent_at: self.begun_at + self.begun.elapsed(),
             visible_at: Instant::now() + stored.delay.unwrap_or_default().min(MAX_LEASE),
             stored,
             copy,
@@ -698,6 +704,7 @@ impl Queue {
                 },
                 until: (kind != QueueKind::Log).then_some(until),
                 count: copied + receive,
+                sent_at: message.sent_at,
                 body_digest: body_digest(&message.stored),
                 message: message.stored.clone(),
             })

@@ -247,6 +247,7 @@ impl Fixture for ReferenceFixture {
             is_ordered: kind != QueueKind::Plain,
             receives_singly: true,
             extends: true,
+            delays_dead_letters: true,
             missing_code: "DestinationMissing",
         };
         if let Some(Seam::Settings(change)) = self.world.seam {

@@ -1,18 +1,20 @@
 //! `MemoryQueue`: one queue of the reference broker, for the unit tests of applications.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dispatch_api::consume::{Lease, Received, Source, SourceError, Subscription, SubscriptionPlan};
+use dispatch_api::consume::{
+    Batch, Lease, Received, Source, SourceError, Subscription, SubscriptionPlan,
+};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, Ordering, SinkCore};
-use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+use dispatch_api::{DeliveryContext, Envelope, Outgoing, Receipt, Sender, Sink, SinkError};
 use tokio::time::{Instant, sleep};
 
 use super::broker::{Alphabet, Broker, DEDUP_WINDOW, MAX_ATTRIBUTES, QueueKind};
-use super::source::{ReferenceSource, SourceSettings};
+use super::source::{ReferenceSource, ReferenceSubscription, SourceSettings};
 use crate::conformance::StoredMessage;
 
 const QUEUE: &str = "memory";
@@ -29,17 +31,17 @@ const WAIT: Duration = Duration::from_millis(20);
 /// skips delays and backoffs. It is meant for up to a few thousand messages.
 ///
 /// It lacks the rules that only SQS has: it accepts empty and binary payloads, empty attribute
-/// values, names such as `AWS.x`, and delays over 15 minutes. [`SqsServer`](crate::sqs::SqsServer)
-/// has them all.
+/// values, names such as `AWS.x`, and delays over 15 minutes, and does not round times up to
+/// whole seconds. [`SqsServer`](crate::sqs::SqsServer) has all these rules.
 ///
 /// ```
 /// use dispatch_api::consume::{Consumer, Received};
-/// use dispatch_api::{Outgoing, Sender};
+/// use dispatch_api::Outgoing;
 /// use sink_testkit::doubles::MemoryQueue;
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let queue = MemoryQueue::new();
-/// Sender::new(queue.clone()).send(Outgoing::json(&7)?.attribute("kind", "order")).await?;
+/// queue.send(Outgoing::json(&7)?.attribute("kind", "order")).await?;
 /// assert_eq!(queue.messages()[0].attribute("kind"), Some("order"));
 ///
 /// let handler = async |received: Received| {
@@ -55,6 +57,9 @@ pub struct MemoryQueue {
     broker: Arc<Broker>,
     kind: QueueKind,
     core: SinkCore,
+    is_plain: bool,
+    /// Serves [`MemoryQueue::receive`].
+    subscription: Arc<OnceLock<ReferenceSubscription>>,
 }
 
 impl MemoryQueue {
@@ -79,7 +84,45 @@ impl MemoryQueue {
             broker: Arc::new(broker),
             kind,
             core: SinkCore::default(),
+            is_plain: false,
+            subscription: Arc::default(),
         }
+    }
+
+    /// Sends a message without added attributes, as `SqsQueue::send` does. A FIFO queue behaves as
+    /// with `ContentBasedDeduplication`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the message is invalid.
+    pub fn send<M: Into<Outgoing>>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<Receipt, SinkError>> + Send + use<M> {
+        self.sender().send(message)
+    }
+
+    /// Returns a new sender that behaves like [`send`](Self::send).
+    #[must_use]
+    pub fn sender(&self) -> Sender {
+        Sender::new(Self {
+            is_plain: true,
+            ..self.clone()
+        })
+    }
+
+    /// Receives up to `max` messages, and waits up to `wait` for the first, as `SqsQueue::receive`
+    /// does. It is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `max` is 0.
+    pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        let subscription = self.subscription.get_or_init(|| {
+            let opened = self.source().subscribe(&SubscriptionPlan::new());
+            opened.expect("the queue exists, and an empty plan is valid")
+        });
+        subscription.poller.receive_batch(max, wait).await
     }
 
     /// Returns the messages that are neither deleted nor dead-lettered, oldest first.
@@ -117,14 +160,44 @@ impl MemoryQueue {
         messages.map(as_received).collect()
     }
 
+    fn source(&self) -> ReferenceSource {
+        ReferenceSource {
+            settings: SourceSettings {
+                queue: QUEUE.to_owned(),
+                kind: self.kind,
+                group: CONSUMER_GROUP.to_owned(),
+                has_groups: false,
+                key: 0,
+                lease: Duration::from_secs(30),
+                wait: WAIT,
+                timeout: Duration::from_secs(5),
+                is_batched: false,
+                is_ordered: self.is_fifo(),
+                receives_singly: true,
+                extends: true,
+                delays_dead_letters: false,
+                missing_code: "DestinationMissing",
+            },
+            broker: Arc::clone(&self.broker),
+            wire: Arc::<Broker>::clone(&self.broker),
+        }
+    }
+
     fn is_fifo(&self) -> bool {
         self.kind == QueueKind::Ordered
+    }
+
+    fn deduplicates_by_content(&self, ctx: &DeliveryContext) -> bool {
+        self.is_plain && self.is_fifo() && !ctx.has_deduplication_id()
     }
 
     fn encode(&self, envelope: &Envelope, ctx: &DeliveryContext) -> StoredMessage {
         let message = Message::for_raw_delivery(envelope, ctx);
         let mut stored = StoredMessage::new(envelope.body().clone());
-        let room = MAX_ATTRIBUTES.saturating_sub(ctx.attributes().len());
+        let room = match self.is_plain {
+            true => 0,
+            false => MAX_ATTRIBUTES.saturating_sub(ctx.attributes().len()),
+        };
         let standard = message.attributes().into_iter();
         for (name, value) in standard.filter(|(_, value)| !value.is_empty()).take(room) {
             stored = stored.with_attribute(name, value.into_owned());
@@ -133,7 +206,12 @@ impl MemoryQueue {
             stored = stored.with_attribute(name, Bytes::from(value.clone()));
         }
         stored.key = self.ordering_key(envelope, ctx);
-        stored.dedup_id = self.is_fifo().then(|| message.deduplication_id());
+        stored.dedup_id = self
+            .is_fifo()
+            .then(|| match self.deduplicates_by_content(ctx) {
+                true => Fingerprint::of([&**envelope.body()]).to_hex(),
+                false => message.deduplication_id(),
+            });
         stored.delay = ctx.delay();
         stored
     }
@@ -154,6 +232,11 @@ impl Sink for MemoryQueue {
     ) -> Result<Receipt, SinkError> {
         let _running = self.core.in_flight().enter()?;
         self.guarantees().check_additions(ctx)?;
+        if self.deduplicates_by_content(ctx) && envelope.tenant_id().is_some() {
+            let text = "a tenant's message to a FIFO queue needs Outgoing::deduplication_id";
+            return Err(SinkError::permanent("MissingDeduplicationId", text));
+        }
+
         match self.broker.send(QUEUE, self.encode(envelope, ctx)) {
             Ok(stored) => Ok(Receipt::new().with_provider_id(stored.message_id)),
             Err(code) => Err(SinkError::permanent(code, "the queue rejected the message")),
@@ -161,7 +244,7 @@ impl Sink for MemoryQueue {
     }
 
     fn guarantees(&self) -> Guarantees {
-        let guarantees = self
+        let mut guarantees = self
             .core
             .declare(Guarantees::new(true))
             .with_max_message_bytes(MAX_MESSAGE_BYTES)
@@ -169,6 +252,7 @@ impl Sink for MemoryQueue {
             .with_attribute_support(true)
             .with_group_support(true)
             .with_delay_support(!self.is_fifo());
+        guarantees.supports_reserved_attributes = self.is_plain;
         if !self.is_fifo() {
             return guarantees;
         }
@@ -197,25 +281,6 @@ impl Source for MemoryQueue {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
         let mut plan = plan.clone();
         plan.dead_letter = plan.dead_letter.map(|_| DEAD_LETTERS.to_owned());
-        let source = ReferenceSource {
-            settings: SourceSettings {
-                queue: QUEUE.to_owned(),
-                kind: self.kind,
-                group: CONSUMER_GROUP.to_owned(),
-                has_groups: false,
-                key: 0,
-                lease: Duration::from_secs(30),
-                wait: WAIT,
-                timeout: Duration::from_secs(5),
-                is_batched: false,
-                is_ordered: self.is_fifo(),
-                receives_singly: true,
-                extends: true,
-                missing_code: "DestinationMissing",
-            },
-            broker: Arc::clone(&self.broker),
-            wire: Arc::<Broker>::clone(&self.broker),
-        };
-        source.open(&plan).await
+        self.source().open(&plan).await
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -52,6 +52,8 @@ pub(super) struct SourceSettings {
     pub(super) receives_singly: bool,
     /// Whether leases are extended.
     pub(super) extends: bool,
+    /// Whether the delay of a retry also applies to a last attempt, before it is dead-lettered.
+    pub(super) delays_dead_letters: bool,
     /// The error code that indicates a missing queue.
     pub(super) missing_code: &'static str,
 }
@@ -63,9 +65,11 @@ pub(super) struct ReferenceSource {
     pub(super) wire: Arc<dyn Wire>,
 }
 
-#[async_trait]
-impl Source for ReferenceSource {
-    async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+impl ReferenceSource {
+    pub(super) fn subscribe(
+        &self,
+        plan: &SubscriptionPlan,
+    ) -> Result<ReferenceSubscription, SourceError> {
         let (settings, broker) = (&self.settings, &self.broker);
         let redrive = plan.redrive()?;
         if redrive.is_some_and(|(_, dead)| {
@@ -93,7 +97,14 @@ impl Source for ReferenceSource {
         let polled = Arc::clone(&shared);
         let poller = Poller::new(settings.timeout, move |max| Arc::clone(&polled).poll(max))
             .with_group_locks(settings.is_ordered && settings.kind != QueueKind::Log);
-        Ok(Arc::new(ReferenceSubscription { shared, poller }))
+        Ok(ReferenceSubscription { shared, poller })
+    }
+}
+
+#[async_trait]
+impl Source for ReferenceSource {
+    async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        Ok(Arc::new(self.subscribe(plan)?))
     }
 
     fn is_missing(&self, error: &SourceError) -> bool {
@@ -234,9 +245,9 @@ struct Shared {
     out_retry: Option<Arc<dyn Sink>>,
 }
 
-struct ReferenceSubscription {
+pub(super) struct ReferenceSubscription {
     shared: Arc<Shared>,
-    poller: Poller,
+    pub(super) poller: Poller,
 }
 
 #[async_trait]
@@ -328,16 +339,14 @@ impl Shared {
         };
         let message = handed.message;
         let number = handed.handle.message;
-        // Derive the send time from the message's number, as if one were sent per second.
-        let sent_after = Duration::from_secs(number);
         Box::new(ReferenceDelivery {
             shared: Arc::clone(self),
-            received: Received::new(format!("message-{number}"), message.body, lease)
+            received: Received::new(format!("message-{number:08}"), message.body, lease)
                 .with_attributes(message.attributes)
                 .with_group(message.key)
                 .with_redelivery_count(Some(handed.count))
                 .with_last_attempt(self.max_attempts.is_some_and(|max| handed.count >= max))
-                .with_sent_at(Some(SystemTime::UNIX_EPOCH + sent_after)),
+                .with_sent_at(Some(handed.sent_at)),
             handle: handed.handle,
             extending,
         })
@@ -443,8 +452,12 @@ impl Delivery for ReferenceDelivery {
         if self.received.lease().is_lost() {
             return Err(SettleError::Lost(None));
         }
+
+        let skips_delay =
+            self.received.is_last_attempt() && !self.shared.client.settings.delays_dead_letters;
         match settlement {
             Settlement::Retry => self.nack(Duration::ZERO).await,
+            Settlement::RetryAfter(_) if skips_delay => self.nack(Duration::ZERO).await,
             Settlement::RetryAfter(delay) => self.nack(delay).await,
             // The broker dead-letters a message that is released on its last attempt. An ack would
             // discard the message instead.

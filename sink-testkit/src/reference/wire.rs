@@ -95,6 +95,7 @@ pub(super) struct Handed {
     /// The handle with which this delivery is settled.
     pub(super) handle: Handle,
     pub(super) message: StoredMessage,
+    pub(super) sent_at: SystemTime,
     /// The end of the lease, or `None` in a log, where leases do not expire.
     pub(super) until: Option<Instant>,
     pub(super) body_digest: String,

@@ -1,6 +1,7 @@
 //! `Poller`: cancel-safe receives from a broker that leases messages.
 
 mod buffer;
+mod collect;
 mod detached;
 mod long_polls;
 mod state;
@@ -13,10 +14,10 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt as _};
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use tokio::runtime::{EnterGuard, Handle};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tracing::instrument::WithSubscriber as _;
 
 pub use self::detached::receive_detached;
@@ -27,7 +28,13 @@ use super::error::SourceError;
 use crate::plugin::PerRuntime;
 
 type Deliveries = Vec<Box<dyn Delivery>>;
-type Request = dyn Fn(usize) -> BoxFuture<'static, Result<Polled, SourceError>> + Send + Sync;
+/// Takes the maximum number of messages, and the call's own limit on the wait time.
+type Request = dyn Fn(usize, Option<Duration>) -> BoxFuture<'static, Result<Polled, SourceError>>
+    + Send
+    + Sync;
+
+/// The time that a call with a limited wait allows for the response to a poll that it took over.
+const TAKEOVER_MARGIN: Duration = Duration::from_secs(1);
 
 /// The result of one receive request of a [`Poller`].
 #[derive(Debug)]
@@ -88,9 +95,13 @@ impl Poller {
     where
         F: Future<Output = Result<Polled, SourceError>> + Send + 'static,
     {
+        Self::of(timeout, Arc::new(move |max, _| request(max).boxed()))
+    }
+
+    fn of(timeout: Duration, request: Arc<Request>) -> Self {
         Self {
             shared: Arc::default(),
-            request: Arc::new(move |max| request(max).boxed()),
+            request,
             timeout,
             long_polls: None,
             releasers: PerRuntime::new(),
@@ -112,10 +123,13 @@ impl Poller {
     {
         let (polls, request) = (Arc::new(LongPolls::new(wait)), Arc::new(request));
         let long_polls = Some(Arc::clone(&polls));
-        let mut poller = Self::new(timeout, move |max| {
+        let poll = move |max, limit: Option<Duration>| {
             let request = Arc::clone(&request);
-            Arc::clone(&polls).poll(move |wait| request(max, wait))
-        });
+            let limited = move |wait| request(max, limit.map_or(wait, |it| it.min(wait)));
+            Arc::clone(&polls).poll(limited).boxed()
+        };
+
+        let mut poller = Self::of(timeout, Arc::new(poll));
         poller.long_polls = long_polls;
         poller
     }
@@ -169,6 +183,18 @@ impl Poller {
     /// Returns the request's error, [`SourceError::subscription_closed`], or `Transient` with code
     /// `ReceiveStopped` if the request panics or its runtime shuts down.
     pub async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
+        self.receive_within(max, None).await
+    }
+
+    async fn receive_within(
+        &self,
+        max: NonZeroUsize,
+        wait: Option<Duration>,
+    ) -> Result<Deliveries, SourceError> {
+        // The poll of a cancelled call may have a longer wait. It then stays open for the next call.
+        let mut leave_at =
+            wait.and_then(|wait| (Instant::now() + TAKEOVER_MARGIN).checked_add(wait));
+
         self.ensure_releaser();
         let mut call = Call::new(&self.shared, max);
         loop {
@@ -179,8 +205,10 @@ impl Poller {
                     Step::Return(result) => return result,
                     Step::Wait => {}
                     Step::Start(poll) => {
+                        leave_at = None;
                         let request = Arc::clone(&self.request);
-                        let polling = poll_until_usable(self.timeout, move || request(max.get()));
+                        let polling =
+                            poll_until_usable(self.timeout, move || request(max.get(), wait));
                         tokio::spawn(tasks::run_poll(poll, polling).with_current_subscriber());
                     }
                 }
@@ -189,6 +217,7 @@ impl Poller {
                 biased;
                 () = call.poll_ended.notified() => {}
                 () = changed => {}
+                Some(()) = OptionFuture::from(leave_at.map(sleep_until)) => return Ok(Vec::new()),
             }
         }
     }

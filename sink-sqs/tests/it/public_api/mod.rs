@@ -14,12 +14,15 @@
 //!    acknowledged messages. Only a stop costs a message an attempt without a handler, and only one.
 //! 7. A `Sender` succeeds in spite of faults. Its message has its attribute and its sink's format,
 //!    and is stored at most once in each FIFO queue.
+//! 8. Cancelling, dropping or partly settling a batch of `SqsQueue::receive` deletes exactly the
+//!    acknowledged messages, wastes no attempt, and keeps each FIFO group's order.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
 
 mod consumer;
 mod consuming;
+mod handle;
 mod ledger;
 mod runtimes;
 mod sending;
@@ -34,6 +37,7 @@ use std::sync::Mutex;
 use sink_testkit::sqs::SqsServer;
 
 use self::consuming::Consuming;
+use self::handle::Handle;
 use self::runtimes::{Runtimes, ending, multi_thread};
 use self::sending::Sending;
 use self::steps::{Action, Step};
@@ -87,18 +91,20 @@ fn run(seed: u64, trace: &mut Vec<String>) {
     let mut runtimes = Runtimes::new();
     let mut sending = of_server.block_on(Sending::new(&server, seed));
     let mut consuming = of_server.block_on(Consuming::new(&server, seed.is_multiple_of(2)));
+    let mut handle = of_server.block_on(Handle::new(&server, seed.is_multiple_of(2)));
     for step in steps::draw(seed) {
         trace.push(format!("  {step:?}"));
         let Step { runtime, action } = step;
         match action {
             Action::Send(action) => sending.act(action, &runtimes, runtime),
             Action::Consume(action) => runtimes.block_on(runtime, consuming.act(action)),
+            Action::Pull(pull) => runtimes.block_on(runtime, handle.act(pull)),
             Action::ReplaceRuntime => runtimes.replace(runtime),
         }
     }
     trace.push("  the final checks".to_owned());
     sending.finish(&runtimes);
-    drop(consuming);
+    drop((consuming, handle));
     runtimes.assert_no_task_remains();
     of_server.block_on(ending(
         "closing the connections",

@@ -16,6 +16,7 @@ pub(super) struct Step {
 pub(super) enum Action {
     Send(SendAction),
     Consume(ConsumeAction),
+    Pull(Pull),
     ReplaceRuntime,
 }
 
@@ -75,6 +76,27 @@ pub(super) enum ConsumeAction {
         closes: bool,
     },
     Run(Run),
+}
+
+/// Sends messages through an `SqsQueue`, and receives a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pull {
+    pub(super) messages: usize,
+    pub(super) max: usize,
+    /// The first receive is dropped after this many polls.
+    pub(super) polls: Option<usize>,
+    pub(super) end: BatchEnd,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BatchEnd {
+    Ack,
+    Retry,
+    /// Acknowledges this many messages, and retries the rest.
+    Settle(usize),
+    /// Acknowledges this many deliveries, and drops the rest unsettled.
+    TakeApart(usize),
+    Forget,
 }
 
 /// A run of a `Consumer` on a new queue.
@@ -179,7 +201,25 @@ pub(super) fn draw(seed: u64) -> Vec<Step> {
         let runtime = rng.usize(..RUNTIMES);
         steps.push(Step { runtime, action });
     }
+
+    for _ in 0..6 {
+        let (runtime, action) = (rng.usize(..RUNTIMES), Action::Pull(pull(rng)));
+        steps.insert(rng.usize(..steps.len()), Step { runtime, action });
+    }
     steps
+}
+
+fn pull(rng: &mut Rng) -> Pull {
+    use BatchEnd::{Ack, Forget, Retry, Settle, TakeApart};
+    let acks = rng.usize(1..5);
+    Pull {
+        messages: rng.usize(1..25),
+        max: rng.usize(1..40),
+        polls: rng.bool().then(|| rng.usize(..6)),
+        end: rng
+            .choice([Ack, Retry, Settle(acks), TakeApart(acks), Forget])
+            .unwrap(),
+    }
 }
 
 fn send(rng: &mut Rng) -> SendAction {

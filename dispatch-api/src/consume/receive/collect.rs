@@ -1,0 +1,107 @@
+//! Collects the messages of several polls in one batch.
+
+use std::mem;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::state::Shared;
+use super::{Deliveries, Poller};
+use crate::consume::error::SourceError;
+use crate::consume::received_batch::Batch;
+use crate::error::ErrorClass;
+
+/// The wait of a poll that adds to a batch. A poll without a wait can miss messages.
+const COLLECTING_WAIT: Duration = Duration::from_secs(1);
+
+/// The minimum interval between empty polls, for a broker that responds without waiting.
+const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Poller {
+    /// Waits up to `wait` for a first message, and then collects more with one-second polls until
+    /// it has `max`, `wait` has elapsed, or a poll is empty or fails. It awaits its last poll.
+    ///
+    /// With [group locks](Self::with_group_locks), it returns the first poll's messages.
+    ///
+    /// It is cancel safe: the next call returns the collected messages at once.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Permanent` with code `InvalidArgument` if `max` is 0, and the errors of
+    /// [`receive`](Self::receive) if nothing has been collected.
+    pub async fn receive_batch(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        let Some(max) = NonZeroUsize::new(max) else {
+            let text = "max is 0: expected 1 or more";
+            return Err(SourceError::new(
+                ErrorClass::Permanent,
+                "InvalidArgument",
+                text,
+            ));
+        };
+
+        // If this call collected more, a caller that always cancels might never get a message.
+        let buffered = self.shared.state().buffer.take(max, &self.shared.changed);
+        if !buffered.is_empty() {
+            return Ok(Batch::new(buffered));
+        }
+
+        let began = Instant::now();
+        let first = self.first_messages(max, wait).await?;
+        if first.is_empty() || self.shared.state().buffer.locks_groups {
+            return Ok(Batch::new(first));
+        }
+
+        let mut collected = Collected {
+            shared: &self.shared,
+            deliveries: first,
+        };
+        while let Some(room) = NonZeroUsize::new(max.get() - collected.deliveries.len())
+            && began.elapsed() < wait
+        {
+            match self.receive_within(room, Some(COLLECTING_WAIT)).await {
+                Ok(more) if !more.is_empty() => collected.deliveries.extend(more),
+                // If the error lasts, the next call reports it.
+                Ok(_) | Err(_) => break,
+            }
+        }
+        Ok(Batch::new(mem::take(&mut collected.deliveries)))
+    }
+
+    async fn first_messages(
+        &self,
+        max: NonZeroUsize,
+        wait: Duration,
+    ) -> Result<Deliveries, SourceError> {
+        let (began, mut left) = (Instant::now(), wait);
+        loop {
+            let interval = sleep(EMPTY_POLL_INTERVAL.min(left));
+            let deliveries = self.receive_within(max, Some(left)).await?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+
+            interval.await;
+            left = wait.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                return Ok(deliveries);
+            }
+        }
+    }
+}
+
+/// Leaves the messages of a cancelled call to the next one.
+struct Collected<'a> {
+    shared: &'a Shared,
+    deliveries: Deliveries,
+}
+
+impl Drop for Collected<'_> {
+    fn drop(&mut self) {
+        if !self.deliveries.is_empty() {
+            let deliveries = mem::take(&mut self.deliveries);
+            self.shared.state().buffer.extend(deliveries);
+            self.shared.changed.notify_waiters();
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What makes the queue source an application's only handle: sending, and the SDK's configuration.
+
+mod lookup;
+mod sdk_config;
+mod sink;
+
+use dispatch_api::{Outgoing, Receipt, Sender, SinkError};
+
+use self::sink::QueueSink;
+use crate::receive::SqsQueue;
+
+impl SqsQueue {
+    /// Sends a [plain](crate::SqsSink::plain) message, and returns when SQS has stored it.
+    ///
+    /// Concurrent sends share requests, also between clones of the queue. [`Sender`] describes
+    /// retries, order and cancellation. A queue's name is resolved at the first use, which needs
+    /// `sqs:GetQueueUrl`.
+    ///
+    /// # Errors
+    ///
+    /// Fails at once if the message is invalid, the queue or the credentials are missing, or access
+    /// to the queue or its KMS key is denied. Transient [errors](crate#errors) are retried for up
+    /// to four minutes.
+    pub fn send<M: Into<Outgoing>>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<Receipt, SinkError>> + Send + use<M> {
+        self.shared_sender().send(message)
+    }
+
+    /// Returns a clone of the sender behind [`send`](Self::send), to send with another
+    /// [timeout](Sender::timeout), or to [drain](Sender::drain) the sends of all clones.
+    #[must_use]
+    pub fn sender(&self) -> Sender {
+        self.shared_sender().clone()
+    }
+
+    fn shared_sender(&self) -> &Sender {
+        // The sink must not own the sender that owns it.
+        let create = || Sender::new(QueueSink::new(self.detached()));
+        self.sender.get_or_init(create)
+    }
+}

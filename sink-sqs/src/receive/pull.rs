@@ -1,0 +1,149 @@
+//! The calls with which an application reads a queue without a consumer.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use dispatch_api::ErrorClass;
+use dispatch_api::consume::{Batch, Source as _, SourceError, SubscriptionPlan};
+use dispatch_api::retry::throttle_after;
+use tokio::time::{Instant, sleep};
+
+use super::SqsQueue;
+use super::subscription::SqsSubscription;
+use crate::options::whole_seconds;
+
+/// Even a call that does not wait retries for this long, so that one error does not fail it.
+const MIN_RETRY_TIME: Duration = Duration::from_secs(1);
+
+/// The shortest wait of a long poll.
+const MIN_WAIT: Duration = Duration::from_secs(1);
+
+/// The approximate numbers of messages in a queue. They can lag by a minute or more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Depth {
+    /// Messages that can be received: `ApproximateNumberOfMessages`.
+    pub visible: u64,
+    /// Messages that were received and are still hidden: `ApproximateNumberOfMessagesNotVisible`.
+    pub in_flight: u64,
+    /// Messages whose delay has not elapsed: `ApproximateNumberOfMessagesDelayed`.
+    pub delayed: u64,
+}
+
+impl SqsQueue {
+    /// Receives up to `max` messages, which stay hidden from other receivers while you hold them.
+    ///
+    /// The call waits up to `wait`, rounded up to whole seconds, for a first message, and returns an
+    /// empty batch if none arrives. It then collects more with one-second polls until it has `max`,
+    /// `wait` has elapsed, or a response is empty. It awaits its last poll, so it can take a second
+    /// longer than `wait`, or ten more if SQS is silent. A `wait` of zero makes one short poll,
+    /// which can miss messages. `max` may exceed ten, and `wait` the `wait_ms` of one poll.
+    ///
+    /// On a FIFO queue, it returns the first response with messages, because their groups are
+    /// locked. With a redrive policy that is one message, unless you set
+    /// [`fifo_batches`](Self::fifo_batches).
+    ///
+    /// Calls may run concurrently. Settlements share requests unless `batch_settlement` is set to
+    /// false.
+    ///
+    /// # Errors
+    ///
+    /// Fails at once if `max` is 0, the queue or the credentials are missing, or an SQS permission
+    /// is denied. Transient errors are retried within `wait`, or within a second if it is zero. A
+    /// call that has collected messages returns them instead of an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the next call on any clone returns its messages. They are released
+    /// if no call follows within a minute, or if the last clone is dropped.
+    pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        if max == 0 {
+            let text = "max is 0: expected 1 or more";
+            return Err(SourceError::new(
+                ErrorClass::Permanent,
+                "InvalidArgument",
+                text,
+            ));
+        }
+
+        let (began, wait) = (Instant::now(), whole_seconds(wait));
+        let attempt = || async {
+            let subscription = self.shared_subscription().await?;
+            // A slow opening must not turn a long poll into a short one.
+            let left = wait.saturating_sub(began.elapsed()).max(wait.min(MIN_WAIT));
+            subscription.poller.receive_batch(max, left).await
+        };
+        self.retry_within(wait.max(MIN_RETRY_TIME), attempt).await
+    }
+
+    /// Returns the approximate numbers of messages. It needs `sqs:GetQueueAttributes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does. Transient errors are retried within a second.
+    pub async fn depth(&self) -> Result<Depth, SourceError> {
+        const VISIBLE: &str = "ApproximateNumberOfMessages";
+        const IN_FLIGHT: &str = "ApproximateNumberOfMessagesNotVisible";
+        const DELAYED: &str = "ApproximateNumberOfMessagesDelayed";
+
+        let attempt = || async {
+            let (api, url) = (self.api(), self.url().await?);
+            api.named_attributes(url, &[VISIBLE, IN_FLIGHT, DELAYED])
+                .await
+        };
+        let attributes = self.retry_within(MIN_RETRY_TIME, attempt).await?;
+
+        Ok(Depth {
+            visible: attributes.number(VISIBLE)?,
+            in_flight: attributes.number(IN_FLIGHT)?,
+            delayed: attributes.number(DELAYED)?,
+        })
+    }
+
+    async fn shared_subscription(&self) -> Result<&SqsSubscription, SourceError> {
+        if let Some(subscription) = self.subscription.get() {
+            return Ok(subscription);
+        }
+
+        // Concurrent first calls each open one, because a lock could be held by an unpolled future.
+        let wait = self.config.wait.max(MIN_WAIT);
+        let mut queue = self.open_queue(&SubscriptionPlan::new(), wait).await?;
+        queue.settles_in_batches |= self.options.batch_settlement.is_none();
+        let subscription = SqsSubscription::new(queue)?;
+        Ok(self.subscription.get_or_init(|| subscription))
+    }
+
+    async fn retry_within<T, F>(
+        &self,
+        limit: Duration,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, SourceError>
+    where
+        F: Future<Output = Result<T, SourceError>>,
+    {
+        let (began, mut number) = (Instant::now(), NonZeroU32::MIN);
+        loop {
+            let error = match attempt().await {
+                Err(error) if self.can_retry(&error) => error,
+                result => return result,
+            };
+
+            let mut backoff = throttle_after(number, self.services.draw());
+            if let ErrorClass::RetryAfter(requested) = error.class() {
+                backoff = backoff.max(requested);
+            }
+            if backoff >= limit.saturating_sub(began.elapsed()) {
+                return Err(error);
+            }
+
+            sleep(backoff).await;
+            number = number.saturating_add(1);
+        }
+    }
+
+    fn can_retry(&self, error: &SourceError) -> bool {
+        // Without a response, this excludes missing and invalid credentials.
+        let may_clear = error.status().is_some() || self.is_unavailable(error);
+        may_clear && error.class().is_retryable() && !error.is_lasting()
+    }
+}

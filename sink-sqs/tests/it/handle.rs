@@ -1,0 +1,296 @@
+//! `SqsQueue` as an application's handle: sends, batches and the depth.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::FutureExt as _;
+use futures_util::future::{join_all, try_join_all};
+use sink_sqs::{Batch, HostServices, Outgoing, QueueOptions, Settlement, SqsQueue};
+use sink_testkit::doubles::MemoryQueue;
+use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::bench::names;
+use crate::clock::count_only_idle_time;
+use crate::consuming::{Consuming, SECOND, make, options};
+use crate::wait::HANG_TIMEOUT;
+
+fn by_name(server: &SqsServer, name: &str) -> SqsQueue {
+    let options = QueueOptions {
+        endpoint: Some(server.endpoint()),
+        wait_ms: None,
+        ..options(name)
+    };
+    SqsQueue::for_queue_with(name, options, &HostServices::new()).unwrap()
+}
+
+fn numbered(number: usize) -> Outgoing {
+    Outgoing::text(number.to_string()).deduplication_id(number.to_string())
+}
+
+async fn fill(queue: &SqsQueue, count: usize) {
+    let sends = names(0..count)
+        .into_iter()
+        .map(|it| queue.send(Outgoing::text(it)));
+    try_join_all(sends).await.unwrap();
+}
+
+fn bodies(batch: &Batch) -> Vec<&str> {
+    let messages = batch.messages().iter();
+    messages
+        .map(|it| str::from_utf8(it.body()).unwrap())
+        .collect()
+}
+
+fn waits(server: &SqsServer) -> Vec<u64> {
+    let polls = server.requests_of(Operation::ReceiveMessage).into_iter();
+    polls
+        .map(|it| it.json()["WaitTimeSeconds"].as_u64().unwrap())
+        .collect()
+}
+
+fn failure(code: ErrorCode) -> Fault {
+    Fault::answer(Answer::error(code))
+}
+
+#[tokio::test]
+async fn sends_keep_their_order_during_a_lookup_that_fails_and_whose_caller_is_not_polled() {
+    let sqs = Consuming::fifo().await;
+    sqs.server.fault(Operation::GetQueueUrl, Fault::reset());
+    let queue = by_name(&sqs.server, "hooks.fifo");
+
+    let mut unpolled = Box::pin(queue.send(numbered(0)));
+    assert!((&mut unpolled).now_or_never().is_none());
+    let later = try_join_all((1..60).map(|it| queue.clone().send(numbered(it))));
+    timeout(HANG_TIMEOUT, later).await.unwrap().unwrap();
+    unpolled.await.unwrap();
+
+    let stored = sqs.stored();
+    assert!(stored.iter().all(|it| it.attributes.is_empty()));
+    assert_eq!(
+        Vec::from_iter(stored.into_iter().map(|it| it.body)),
+        names(0..60)
+    );
+    assert_eq!(sqs.count(Operation::GetQueueUrl), 2);
+}
+
+#[tokio::test]
+async fn the_depth_counts_each_state_and_clones_share_a_sender() {
+    count_only_idle_time();
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    fill(&queue, 5).await;
+    queue
+        .send(Outgoing::text("late").delay(900 * SECOND))
+        .await
+        .unwrap();
+    let _held = queue.receive(2, SECOND).await.unwrap();
+
+    let depth = queue.depth().await.unwrap();
+    assert_eq!((depth.visible, depth.in_flight, depth.delayed), (3, 2, 1));
+
+    assert!(
+        queue
+            .clone()
+            .sender()
+            .drain(Instant::now())
+            .await
+            .is_complete()
+    );
+    let error = queue.send(Outgoing::text("x")).await.unwrap_err();
+    assert_eq!(error.code(), "SinkClosed");
+}
+
+#[tokio::test]
+async fn a_missing_queue_fails_each_call_without_retries_until_it_is_created() {
+    count_only_idle_time();
+    let server = SqsServer::start().await.unwrap();
+    let queue = by_name(&server, "orders");
+    assert_eq!(
+        queue.receive(0, SECOND).await.unwrap_err().code(),
+        "InvalidArgument"
+    );
+
+    let received = queue.receive(1, Duration::MAX).await;
+    assert_eq!(received.unwrap_err().code(), "QueueDoesNotExist");
+    assert_eq!(queue.depth().await.unwrap_err().code(), "QueueDoesNotExist");
+    assert_eq!(server.requests().len(), 2);
+
+    let slow = Fault::delay_before_storing(SECOND / 100);
+    server.fault(Operation::GetQueueUrl, slow);
+    for result in join_all((0..20).map(|_| queue.send(Outgoing::text("x")))).await {
+        assert_eq!(result.unwrap_err().code(), "QueueDoesNotExist");
+    }
+    assert_eq!(server.requests().len(), 3);
+
+    make(&server, "orders").await;
+    fill(&queue, 1).await;
+    assert_eq!(
+        bodies(&queue.receive(1, Duration::MAX).await.unwrap()),
+        ["0"]
+    );
+}
+
+#[tokio::test]
+async fn a_denied_permission_is_named_and_not_retried() {
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+
+    // Each fault occurs once, so a retry would succeed.
+    for (code, permission) in [
+        (ErrorCode::AccessDenied, "sqs:SendMessage"),
+        (ErrorCode::KmsAccessDenied, "kms:GenerateDataKey"),
+    ] {
+        sqs.server.fault(Operation::SendMessageBatch, failure(code));
+        let error = queue.send(Outgoing::text("x")).await.unwrap_err();
+        assert!(error.text().contains(permission), "{error}");
+    }
+    for (operation, remedy) in [
+        (Operation::GetQueueAttributes, "visibility_ms"),
+        (Operation::ReceiveMessage, "sqs:ReceiveMessage"),
+    ] {
+        sqs.server
+            .fault(operation, failure(ErrorCode::AccessDenied));
+        let error = queue.receive(1, 5 * SECOND).await.unwrap_err();
+        assert!(error.text().contains(remedy), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_of_500_is_hidden_for_three_visibility_timeouts_and_deleted_in_50_requests() {
+    count_only_idle_time();
+    let server = SqsServer::start().await.unwrap();
+    server
+        .create_queue("orders", [("VisibilityTimeout", "2")])
+        .await
+        .unwrap();
+    let (queue, rival) = (by_name(&server, "orders"), by_name(&server, "orders"));
+    fill(&queue, 500).await;
+
+    let batch = queue.receive(500, 60 * SECOND).await.unwrap();
+    assert_eq!(batch.len(), 500);
+    assert!(rival.receive(1, 6 * SECOND).await.unwrap().is_empty());
+
+    // It can be spawned only if a batch is `Send` and `Sync`.
+    let commit = async move {
+        let shared = &batch;
+        sleep(Duration::ZERO).await;
+        assert!(shared.messages().iter().all(|it| !it.lease().is_lost()));
+        batch.ack().await.unwrap();
+        queue.depth().await.unwrap()
+    };
+    assert_eq!(
+        tokio::spawn(commit).await.unwrap(),
+        sink_sqs::Depth::default()
+    );
+    assert_eq!(server.requests_of(Operation::DeleteMessageBatch).len(), 50);
+}
+
+#[tokio::test]
+async fn an_error_is_retried_before_the_first_message_and_ends_the_batch_after_it() {
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    fill(&queue, 25).await;
+
+    sqs.server
+        .fault(Operation::ReceiveMessage, Fault::reset().after(1));
+    assert_eq!(queue.receive(25, 600 * SECOND).await.unwrap().len(), 10);
+
+    sqs.server.fault(Operation::ReceiveMessage, Fault::reset());
+    let batch = tokio::spawn(async move { queue.receive(15, 600 * SECOND).await });
+    assert_eq!(batch.await.unwrap().unwrap().len(), 15);
+    assert_eq!(waits(&sqs.server), [20, 1, 20, 20, 1]);
+}
+
+#[tokio::test]
+async fn the_next_call_returns_what_a_cancelled_one_has_collected() {
+    count_only_idle_time();
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    fill(&queue, 15).await;
+
+    timeout(SECOND / 2, queue.receive(100, 5 * SECOND))
+        .await
+        .unwrap_err();
+    let batch = queue.clone().receive(100, 5 * SECOND).now_or_never();
+    assert_eq!(batch.unwrap().unwrap().len(), 15);
+    assert!(sqs.stored().iter().all(|it| it.receive_count == 1));
+}
+
+#[tokio::test]
+async fn a_short_call_does_not_wait_for_the_long_poll_of_a_cancelled_one() {
+    count_only_idle_time();
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+
+    timeout(SECOND / 5, queue.receive(1, 20 * SECOND))
+        .await
+        .unwrap_err();
+    let short = timeout(2 * SECOND, queue.receive(1, Duration::ZERO)).await;
+    assert!(short.unwrap().unwrap().is_empty());
+
+    fill(&queue, 1).await;
+    assert_eq!(bodies(&queue.receive(1, SECOND).await.unwrap()), ["0"]);
+    assert_eq!(waits(&sqs.server), [20]);
+}
+
+#[tokio::test]
+async fn a_failed_settlement_names_only_its_messages() {
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    fill(&queue, 2).await;
+    let batch = queue.receive(2, 60 * SECOND).await.unwrap();
+
+    let id = batch.messages()[1].id().to_owned();
+    sqs.server.fault(
+        Operation::DeleteMessageBatch,
+        failure(ErrorCode::AccessDenied),
+    );
+    let settled = batch.settle(|it| match it.id() == id {
+        true => Settlement::Ack,
+        false => Settlement::Retry,
+    });
+
+    let error = settled.await.unwrap_err();
+    let text = format!("cannot settle 1 of 2 messages, which may be delivered again: {id}");
+    assert_eq!((error.code(), error.text()), ("AccessDenied", &*text));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_memory_queue_returns_batches_of_plain_messages_with_their_ids_and_times() {
+    let queue = MemoryQueue::fifo();
+    let message = Outgoing::text("x").attribute("content_type", "text/plain");
+    let receipt = queue.send(message.clone()).await.unwrap();
+    queue.send(message).await.unwrap();
+
+    let batch = queue.receive(10, SECOND).await.unwrap();
+    let [only] = batch.messages() else {
+        panic!("{batch:?}")
+    };
+    assert_eq!(Some(only.id()), receipt.provider_id.as_deref());
+    assert_eq!(only.attributes().len(), 1);
+    assert!(only.sent_at() > Some(UNIX_EPOCH + 1_700_000_000 * SECOND));
+
+    batch.retry_after(3 * SECOND).await.unwrap();
+    assert!(queue.receive(10, SECOND).await.unwrap().is_empty());
+    queue
+        .receive(10, 5 * SECOND)
+        .await
+        .unwrap()
+        .ack()
+        .await
+        .unwrap();
+    assert!(queue.messages().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_memory_queue_does_not_delay_a_dead_letter() {
+    use dispatch_api::consume::SourceExt as _;
+
+    let queue = MemoryQueue::fifo();
+    queue.send(numbered(0)).await.unwrap();
+    let limited = queue.clone().max_attempts(1).dead_letter("dead");
+    let delivery = crate::consuming::receive_one(&limited.open().await.unwrap()).await;
+
+    delivery.retry_after(60 * SECOND).await.unwrap();
+    assert_eq!(queue.dead_letters().len(), 1);
+}
