@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use dispatch_api::consume::{Consumer, Received};
-use sink_sqs::SqsQueue;
+use sink_sqs::{Consumer, Received, SqsQueue};
 use tokio::signal::ctrl_c;
 
 #[derive(serde::Deserialize)]

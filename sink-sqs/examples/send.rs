@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
-use dispatch_api::{Outgoing, Sender};
 use futures_util::future::try_join_all;
-use sink_sqs::SqsSink;
+use sink_sqs::{Outgoing, SqsQueue};
 
 #[derive(serde::Serialize)]
 struct Order {
@@ -15,8 +14,12 @@ struct Order {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // The sender logs the errors that it retries.
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .init();
     let url = std::env::args().nth(1).ok_or("usage: send QUEUE_URL")?;
-    let orders = Sender::new(SqsSink::for_queue(url)?);
+    let orders = SqsQueue::for_queue(url)?;
 
     // Concurrent sends share requests.
     let send = async |id| {
