@@ -93,8 +93,9 @@
 //!
 //! ### Limits of profiles
 //!
-//! - Profiles that use a login session are not supported. Export their keys by setting
-//!   `credential_process` to `aws configure export-credentials --format process`.
+//! - A profile of `aws login` cannot be used directly. Add a second profile with
+//!   `credential_process = aws configure export-credentials --profile NAME --format process`, where
+//!   `NAME` is the first one. Select it with `AWS_PROFILE` or the option `profile`.
 //! - If a `credential_process` runs for more than 15 seconds, the refresh fails. The process is not
 //!   killed.
 //!

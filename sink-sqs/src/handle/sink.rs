@@ -98,6 +98,10 @@ impl Sink for QueueSink {
         self.model.as_ref().ok()?.ordering_key(envelope, ctx)
     }
 
+    fn may_read_task_locals(&self) -> bool {
+        self.model.as_ref().is_ok_and(SqsSink::may_read_task_locals)
+    }
+
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         ConcurrencyLimit::SelfLimited
     }
