@@ -409,7 +409,7 @@ impl<T> Queue<T> {
                 // Light traffic never raises the limit, so it must not fall to where one slow
                 // request blocks the rest.
                 Feedback::Overloaded { departed } => {
-                    adaptive.overloaded(sample(departed), INITIAL_LIMIT, now)
+                    adaptive.overloaded(sample(departed), INITIAL_LIMIT, now);
                 }
                 Feedback::Failed { departed } => adaptive.failed(sample(departed), initial, now),
                 Feedback::Nothing => {}
