@@ -76,10 +76,15 @@ pub(crate) fn check_characters(text: &str) -> Result<(), String> {
 /// Returns the first character that SQS rejects in a body or an attribute value.
 pub(crate) fn first_rejected(text: &str) -> Option<char> {
     // The scan is branchless so that it can be vectorized. U+FFFE and U+FFFF start with 0xEF.
-    let is_suspicious = text
+    let is_suspicious = |byte: u8| {
+        let is_space = (byte == b'\t') | (byte == b'\n') | (byte == b'\r');
+        u8::from(((byte < 0x20) & !is_space) | (byte == 0xef))
+    };
+    if text
         .bytes()
-        .fold(false, |found, byte| found | (byte < 0x20) | (byte == 0xef));
-    if !is_suspicious {
+        .fold(0, |found, byte| found | is_suspicious(byte))
+        == 0
+    {
         return None;
     }
     text.chars().find(|c| {
