@@ -25,8 +25,8 @@ pub enum ErrorClass {
     Config,
     /// The destination requests at least this delay before the next attempt.
     ///
-    /// With the code `BatchQueueFull` or `CredentialsPending`, the sink itself has deferred the
-    /// delivery, and a dispatcher does not count an attempt.
+    /// With the code `BatchQueueFull`, `CredentialsPending` or `LookupPending`, the sink itself has
+    /// deferred the delivery, and a dispatcher does not count an attempt.
     RetryAfter(Duration),
     /// The fault is temporary. Retry according to the retry policy.
     Transient,

@@ -11,7 +11,7 @@ mod subscription;
 mod visibility;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -141,7 +141,7 @@ pub struct SqsQueue {
     resolved_url: Arc<OnceLock<String>>,
     pub(crate) sender: Arc<OnceLock<Sender>>,
     /// Serves [`SqsQueue::receive`]. A consumer opens its own.
-    subscription: Arc<OnceLock<SqsSubscription>>,
+    subscription: Arc<Mutex<Option<Arc<SqsSubscription>>>>,
 }
 
 impl SqsQueue {

@@ -1,6 +1,7 @@
 //! The calls with which an application reads a queue without a consumer.
 
 use std::num::NonZeroU32;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dispatch_api::ErrorClass;
@@ -46,16 +47,20 @@ impl SqsQueue {
     /// Calls may run concurrently. Settlements share requests unless `batch_settlement` is set to
     /// false.
     ///
+    /// The first call reads the queue's visibility timeout and redrive policy. They are read again
+    /// only after a call has found the queue missing.
+    ///
     /// # Errors
     ///
-    /// Fails at once if `max` is 0, the queue or the credentials are missing, or an SQS permission
-    /// is denied. Transient errors are retried within `wait`, or within a second if it is zero. A
-    /// call that has collected messages returns them instead of an error.
+    /// Fails at once if `max` is 0, the queue or the credentials are missing, or access to the
+    /// queue or its KMS key is denied. Transient errors are retried within `wait`, or within a
+    /// second if it is zero. A call that has collected messages returns them instead of an error.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the next call on any clone returns its messages. They are released
-    /// if no call follows within a minute, or if the last clone is dropped.
+    /// if no call follows within a minute, or if the last clone is dropped. The same applies to the
+    /// messages of a future that is not polled for 15 seconds.
     pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
         if max == 0 {
             let text = "max is 0: expected 1 or more";
@@ -71,7 +76,13 @@ impl SqsQueue {
             let subscription = self.shared_subscription().await?;
             // A slow opening must not turn a long poll into a short one.
             let left = wait.saturating_sub(began.elapsed()).max(wait.min(MIN_WAIT));
-            subscription.poller.receive_batch(max, left).await
+            let result = subscription.poller.receive_batch(max, left).await;
+
+            // A queue that is created again may have another redrive policy.
+            if result.as_ref().is_err_and(|error| self.is_missing(error)) {
+                self.opened().take_if(|it| Arc::ptr_eq(it, &subscription));
+            }
+            result
         };
         self.retry_within(wait.max(MIN_RETRY_TIME), attempt).await
     }
@@ -100,8 +111,13 @@ impl SqsQueue {
         })
     }
 
-    async fn shared_subscription(&self) -> Result<&SqsSubscription, SourceError> {
-        if let Some(subscription) = self.subscription.get() {
+    fn opened(&self) -> MutexGuard<'_, Option<Arc<SqsSubscription>>> {
+        let opened = self.subscription.lock();
+        opened.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn shared_subscription(&self) -> Result<Arc<SqsSubscription>, SourceError> {
+        if let Some(subscription) = self.opened().clone() {
             return Ok(subscription);
         }
 
@@ -109,8 +125,8 @@ impl SqsQueue {
         let wait = self.config.wait.max(MIN_WAIT);
         let mut queue = self.open_queue(&SubscriptionPlan::new(), wait).await?;
         queue.settles_in_batches |= self.options.batch_settlement.is_none();
-        let subscription = SqsSubscription::new(queue)?;
-        Ok(self.subscription.get_or_init(|| subscription))
+        let subscription = Arc::new(SqsSubscription::new(queue)?);
+        Ok(Arc::clone(self.opened().get_or_insert(subscription)))
     }
 
     async fn retry_within<T, F>(
@@ -144,6 +160,7 @@ impl SqsQueue {
     fn can_retry(&self, error: &SourceError) -> bool {
         // Without a response, this excludes missing and invalid credentials.
         let may_clear = error.status().is_some() || self.is_unavailable(error);
-        may_clear && error.class().is_retryable() && !error.is_lasting()
+        let lasts = error.is_lasting() || error.code() == "KmsAccessDenied";
+        may_clear && error.class().is_retryable() && !lasts
     }
 }

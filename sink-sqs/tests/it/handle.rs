@@ -1,9 +1,11 @@
 //! `SqsQueue` as an application's handle: sends, batches and the depth.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
 use sink_sqs::{Batch, HostServices, Outgoing, QueueOptions, Settlement, SqsQueue};
 use sink_testkit::doubles::MemoryQueue;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
@@ -131,6 +133,31 @@ async fn a_missing_queue_fails_each_call_without_retries_until_it_is_created() {
 }
 
 #[tokio::test]
+async fn the_redrive_policy_of_a_recreated_queue_applies() {
+    let sqs = Consuming::standard().await;
+    let (server, queue) = (&sqs.server, by_name(&sqs.server, "hooks"));
+    assert!(queue.receive(1, Duration::ZERO).await.unwrap().is_empty());
+
+    let deleted = server.call(Operation::DeleteQueue, json!({"QueueUrl": sqs.url}));
+    deleted.await.unwrap();
+    let error = queue.receive(1, SECOND).await.unwrap_err();
+    assert_eq!(error.code(), "QueueDoesNotExist");
+
+    server.clock().advance(61 * SECOND);
+    make(server, "dead").await;
+    let policy = json!({"deadLetterTargetArn": server.queue_arn("dead"), "maxReceiveCount": 1});
+    let policy = policy.to_string();
+    let created = server.create_queue("hooks", [("RedrivePolicy", &*policy)]);
+    created.await.unwrap();
+    fill(&queue, 1).await;
+
+    let batch = queue.receive(1, 60 * SECOND).await.unwrap();
+    batch.settle(|_| Settlement::Drop).await.unwrap();
+    assert!(queue.receive(1, Duration::ZERO).await.unwrap().is_empty());
+    assert_eq!(server.messages("dead").unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn a_denied_permission_is_named_and_not_retried() {
     let sqs = Consuming::standard().await;
     let queue = by_name(&sqs.server, "hooks");
@@ -144,12 +171,24 @@ async fn a_denied_permission_is_named_and_not_retried() {
         let error = queue.send(Outgoing::text("x")).await.unwrap_err();
         assert!(error.text().contains(permission), "{error}");
     }
-    for (operation, remedy) in [
-        (Operation::GetQueueAttributes, "visibility_ms"),
-        (Operation::ReceiveMessage, "sqs:ReceiveMessage"),
+    for (operation, code, remedy) in [
+        (
+            Operation::GetQueueAttributes,
+            ErrorCode::AccessDenied,
+            "visibility_ms",
+        ),
+        (
+            Operation::ReceiveMessage,
+            ErrorCode::AccessDenied,
+            "sqs:ReceiveMessage",
+        ),
+        (
+            Operation::ReceiveMessage,
+            ErrorCode::KmsAccessDenied,
+            "kms:Decrypt",
+        ),
     ] {
-        sqs.server
-            .fault(operation, failure(ErrorCode::AccessDenied));
+        sqs.server.fault(operation, failure(code));
         let error = queue.receive(1, 5 * SECOND).await.unwrap_err();
         assert!(error.text().contains(remedy), "{error}");
     }
@@ -216,6 +255,20 @@ async fn the_next_call_returns_what_a_cancelled_one_has_collected() {
     assert!(sqs.stored().iter().all(|it| it.receive_count == 1));
 }
 
+#[tokio::test(start_paused = true)]
+async fn another_call_returns_what_an_unpolled_one_has_collected() {
+    let queue = MemoryQueue::new();
+    queue.send(Outgoing::text("x")).await.unwrap();
+    let mut unpolled = Box::pin(queue.receive(10, SECOND));
+    timeout(SECOND / 100, &mut unpolled).await.unwrap_err();
+    assert!(queue.receive(10, 10 * SECOND).await.unwrap().is_empty());
+
+    let batch = queue.receive(10, 10 * SECOND).await.unwrap();
+    assert_eq!(bodies(&batch), ["x"]);
+    assert_eq!(batch.messages()[0].redelivery_count(), Some(1));
+    assert!(unpolled.await.unwrap().is_empty());
+}
+
 #[tokio::test]
 async fn a_short_call_does_not_wait_for_the_long_poll_of_a_cancelled_one() {
     count_only_idle_time();
@@ -280,6 +333,12 @@ async fn a_memory_queue_returns_batches_of_plain_messages_with_their_ids_and_tim
         .await
         .unwrap();
     assert!(queue.messages().is_empty());
+}
+
+#[test]
+fn a_memory_queue_is_unwind_safe() {
+    fn check<T: UnwindSafe + RefUnwindSafe>() {}
+    check::<MemoryQueue>();
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! `MemoryQueue`: one queue of the reference broker, for the unit tests of applications.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -61,6 +62,10 @@ pub struct MemoryQueue {
     /// Serves [`MemoryQueue::receive`].
     subscription: Arc<OnceLock<ReferenceSubscription>>,
 }
+
+// The subscription runs none of its caller's code, so a panic there leaves it consistent.
+impl UnwindSafe for MemoryQueue {}
+impl RefUnwindSafe for MemoryQueue {}
 
 impl MemoryQueue {
     /// Creates an empty standard queue.

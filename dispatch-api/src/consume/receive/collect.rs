@@ -1,12 +1,11 @@
 //! Collects the messages of several polls in one batch.
 
-use std::mem;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::state::Shared;
+use super::state::Reservation;
 use super::{Deliveries, Poller};
 use crate::consume::error::SourceError;
 use crate::consume::received_batch::Batch;
@@ -14,6 +13,10 @@ use crate::error::ErrorClass;
 
 /// The wait of a poll that adds to a batch. A poll without a wait can miss messages.
 const COLLECTING_WAIT: Duration = Duration::from_secs(1);
+
+/// A call that makes no progress for this long leaves its messages to other calls. It exceeds the
+/// time in which a collecting poll fails on SQS.
+const COLLECTED_RESERVATION: Duration = Duration::from_secs(15);
 
 /// The minimum interval between empty polls, for a broker that responds without waiting.
 const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,7 +27,8 @@ impl Poller {
     ///
     /// With [group locks](Self::with_group_locks), it returns the first poll's messages.
     ///
-    /// It is cancel safe: the next call returns the collected messages at once.
+    /// It is cancel safe: the next call returns the collected messages at once. Other calls also
+    /// get them if this one is not polled for 15 seconds.
     ///
     /// # Errors
     ///
@@ -47,25 +51,25 @@ impl Poller {
         }
 
         let began = Instant::now();
-        let first = self.first_messages(max, wait).await?;
-        if first.is_empty() || self.shared.state().buffer.locks_groups {
-            return Ok(Batch::new(first));
+        let mut collected = self.first_messages(max, wait).await?;
+        if collected.is_empty() || self.shared.state().buffer.locks_groups {
+            return Ok(Batch::new(collected));
         }
 
-        let mut collected = Collected {
-            shared: &self.shared,
-            deliveries: first,
-        };
-        while let Some(room) = NonZeroUsize::new(max.get() - collected.deliveries.len())
+        while let Some(room) = NonZeroUsize::new(max.get() - collected.len())
             && began.elapsed() < wait
         {
-            match self.receive_within(room, Some(COLLECTING_WAIT)).await {
-                Ok(more) if !more.is_empty() => collected.deliveries.extend(more),
+            let reservation = Reservation::new(&self.shared, collected, COLLECTED_RESERVATION);
+            let polled = self.receive_within(room, Some(COLLECTING_WAIT)).await;
+            collected = reservation.claim();
+
+            match polled {
+                Ok(more) if !more.is_empty() => collected.extend(more),
                 // If the error lasts, the next call reports it.
                 Ok(_) | Err(_) => break,
             }
         }
-        Ok(Batch::new(mem::take(&mut collected.deliveries)))
+        Ok(Batch::new(collected))
     }
 
     async fn first_messages(
@@ -86,22 +90,6 @@ impl Poller {
             if left.is_zero() {
                 return Ok(deliveries);
             }
-        }
-    }
-}
-
-/// Leaves the messages of a cancelled call to the next one.
-struct Collected<'a> {
-    shared: &'a Shared,
-    deliveries: Deliveries,
-}
-
-impl Drop for Collected<'_> {
-    fn drop(&mut self) {
-        if !self.deliveries.is_empty() {
-            let deliveries = mem::take(&mut self.deliveries);
-            self.shared.state().buffer.extend(deliveries);
-            self.shared.changed.notify_waiters();
         }
     }
 }

@@ -148,6 +148,50 @@ impl State {
     }
 }
 
+/// Holds a call's messages as the result of an ended poll, while the call waits for more. They go to
+/// the buffer if the reservation expires or is dropped.
+pub(super) struct Reservation<'a> {
+    shared: &'a Shared,
+    id: u64,
+}
+
+impl<'a> Reservation<'a> {
+    pub(super) fn new(shared: &'a Shared, deliveries: Deliveries, duration: Duration) -> Self {
+        let ended = PollState::Ended {
+            result: Ok(deliveries),
+            reserved_until: Instant::now() + duration,
+        };
+
+        let mut state = shared.state();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.polls.insert(id, ended);
+        drop(state);
+
+        shared.reserved.notify_waiters();
+        Self { shared, id }
+    }
+
+    /// Returns the messages, or none if the reservation has expired or the poller was closed.
+    pub(super) fn claim(self) -> Deliveries {
+        match self.shared.state().polls.remove(&self.id) {
+            Some(PollState::Ended { result, .. }) => result.unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        if state.polls.contains_key(&self.id) {
+            state.abandon(self.id);
+            drop(state);
+            self.shared.changed.notify_waiters();
+        }
+    }
+}
+
 /// One call of `receive`. Dropping it leaves its poll to the next call.
 pub(super) struct Call<'a> {
     shared: &'a Arc<Shared>,
