@@ -44,7 +44,6 @@ impl SqsQueue {
             None => problems.add("credentials_provider", "missing: set it in the SdkConfig"),
         }
 
-        options.queue = Some(queue.as_ref().to_owned());
         options.region = options.region.or_else(|| services.env("AWS_REGION"));
         options.endpoint = options
             .endpoint
@@ -54,10 +53,11 @@ impl SqsQueue {
                 regional_endpoint(options.region.as_deref()?, variant).map(String::from)
             });
 
-        let connection = options.check(&services, problems)?.connection;
+        problems.into_result(())?;
+        let direct = Self::for_queue_with(&queue, options.clone(), &services)?;
         let http = options.http.get_or_insert_default();
         if http.proxy.is_none() {
-            http.proxy = proxy_for(connection.endpoint())?;
+            http.proxy = proxy_for(direct.config.connection.endpoint())?;
         }
         Self::for_queue_with(queue, options, &services)
     }

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use self::api::SqsApi;
 use self::options::SourceOptions;
 pub use self::pull::Depth;
+use self::pull::Opening;
 use self::redrive::{AttemptLimit, RedrivePolicy, SourceQueue};
 use self::subscription::{OpenedQueue, RECEIVE_MARGIN, SqsSubscription};
 use crate::client::Client;
@@ -141,7 +142,7 @@ pub struct SqsQueue {
     resolved_url: Arc<OnceLock<String>>,
     pub(crate) sender: Arc<OnceLock<Sender>>,
     /// Serves [`SqsQueue::receive`]. A consumer opens its own.
-    subscription: Arc<Mutex<Option<Arc<SqsSubscription>>>>,
+    subscription: Arc<Mutex<Option<Opening>>>,
 }
 
 impl SqsQueue {

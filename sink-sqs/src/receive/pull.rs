@@ -7,6 +7,9 @@ use std::time::Duration;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{Batch, Source as _, SourceError, SubscriptionPlan};
 use dispatch_api::retry::throttle_after;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, sleep};
 
 use super::SqsQueue;
@@ -29,6 +32,41 @@ pub struct Depth {
     pub in_flight: u64,
     /// Messages whose delay has not elapsed: `ApproximateNumberOfMessagesDelayed`.
     pub delayed: u64,
+}
+
+/// Opens the subscription of a handle. Any call can drive it, so it continues after a cancelled or
+/// unpolled one.
+#[derive(Clone)]
+pub(super) struct Opening {
+    /// The runtime of its requests, which may be idle by now.
+    runtime: runtime::Id,
+    subscription: Shared<BoxFuture<'static, Result<Arc<SqsSubscription>, SourceError>>>,
+}
+
+impl Opening {
+    fn new(queue: SqsQueue) -> Self {
+        let open = async move {
+            let wait = queue.config.wait.max(MIN_WAIT);
+            let mut opened = queue.open_queue(&SubscriptionPlan::new(), wait).await?;
+            opened.settles_in_batches |= queue.options.batch_settlement.is_none();
+            Ok(Arc::new(SqsSubscription::new(opened)?))
+        };
+        Self {
+            runtime: Handle::current().id(),
+            subscription: open.boxed().shared(),
+        }
+    }
+
+    fn opened(&self) -> Option<&Arc<SqsSubscription>> {
+        self.subscription.peek()?.as_ref().ok()
+    }
+
+    fn is_usable(&self) -> bool {
+        match self.subscription.peek() {
+            Some(result) => result.is_ok(),
+            None => self.runtime == Handle::current().id(),
+        }
+    }
 }
 
 impl SqsQueue {
@@ -80,7 +118,9 @@ impl SqsQueue {
 
             // A queue that is created again may have another redrive policy.
             if result.as_ref().is_err_and(|error| self.is_missing(error)) {
-                self.opened().take_if(|it| Arc::ptr_eq(it, &subscription));
+                let is_same = |it: &_| Arc::ptr_eq(it, &subscription);
+                self.opening()
+                    .take_if(|it| it.opened().is_some_and(is_same));
             }
             result
         };
@@ -111,22 +151,28 @@ impl SqsQueue {
         })
     }
 
-    fn opened(&self) -> MutexGuard<'_, Option<Arc<SqsSubscription>>> {
-        let opened = self.subscription.lock();
-        opened.unwrap_or_else(PoisonError::into_inner)
+    fn opening(&self) -> MutexGuard<'_, Option<Opening>> {
+        let opening = self.subscription.lock();
+        opening.unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn shared_subscription(&self) -> Result<Arc<SqsSubscription>, SourceError> {
-        if let Some(subscription) = self.opened().clone() {
-            return Ok(subscription);
-        }
+        let own = {
+            let mut current = self.opening();
+            current.take_if(|it| !it.is_usable());
+            current
+                .get_or_insert_with(|| Opening::new(self.detached()))
+                .clone()
+        };
+        let subscription = own.subscription.clone().await?;
 
-        // Concurrent first calls each open one, because a lock could be held by an unpolled future.
-        let wait = self.config.wait.max(MIN_WAIT);
-        let mut queue = self.open_queue(&SubscriptionPlan::new(), wait).await?;
-        queue.settles_in_batches |= self.options.batch_settlement.is_none();
-        let subscription = Arc::new(SqsSubscription::new(queue)?);
-        Ok(Arc::clone(self.opened().get_or_insert(subscription)))
+        // Another runtime may have started its own opening meanwhile. The first to finish is kept.
+        let mut current = self.opening();
+        current.take_if(|it| it.opened().is_none());
+        Ok(current
+            .get_or_insert(own)
+            .opened()
+            .map_or(subscription, Arc::clone))
     }
 
     async fn retry_within<T, F>(

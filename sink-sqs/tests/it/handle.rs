@@ -353,3 +353,22 @@ async fn a_memory_queue_does_not_delay_a_dead_letter() {
     delivery.retry_after(60 * SECOND).await.unwrap();
     assert_eq!(queue.dead_letters().len(), 1);
 }
+
+#[tokio::test]
+async fn calls_that_are_always_cancelled_still_open_the_queue_and_receive() {
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    fill(&queue, 1).await;
+
+    let impatient = async {
+        loop {
+            match queue.receive(1, SECOND).now_or_never() {
+                Some(batch) => break batch.unwrap(),
+                None => sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    let batch = timeout(HANG_TIMEOUT, impatient).await.unwrap();
+    assert_eq!(bodies(&batch), ["0"]);
+    assert_eq!(sqs.count(Operation::GetQueueAttributes), 1);
+}

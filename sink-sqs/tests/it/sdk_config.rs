@@ -82,6 +82,8 @@ async fn requests_go_where_the_sdk_would_send_them() {
 
     let sqs = Consuming::standard().await;
     let config = config().endpoint_url(sqs.server.endpoint()).build();
+    let unnamed = SqsQueue::from_sdk_config(&config, "").unwrap_err();
+    assert!(unnamed.to_string().starts_with("queue: "), "{unnamed}");
     let queue = SqsQueue::from_sdk_config(&config, "hooks").unwrap();
     let shown = format!("{queue:?}");
     assert!(
