@@ -48,6 +48,7 @@ pub(super) fn select<'a>(
             && (!Message::may_omit(name) || check_characters(value).is_ok())
             && added.clone().all(|(added, _)| added != name)
     });
+
     let is_raw = config.format == Format::Raw;
     let is_required = |name: &str| !is_raw && !OPTIONAL.contains(&name);
     let required = standard.iter().filter(|(name, _)| is_required(name));
@@ -70,6 +71,7 @@ pub(super) fn select<'a>(
             SinkError::permanent("InvalidCharacters", format!("{name} {cause}"))
         })?;
     }
+
     standard.extend(added.map(|(name, value)| (&**name, Cow::Borrowed(&**value))));
     Ok(standard)
 }

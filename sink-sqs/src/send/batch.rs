@@ -62,6 +62,7 @@ impl SharedBatcher {
                 in_use: Mutex::default(),
             })
         });
+
         Self {
             number: queue.sinks_built.fetch_add(1, Ordering::Relaxed),
             queue,
@@ -142,6 +143,7 @@ impl QueueBatcher {
             Some(own) => in_use.insert(sink, own),
             None => in_use.remove(&sink),
         };
+
         let Some(mut settings) = in_use.values().next_back().copied() else {
             return;
         };
@@ -150,6 +152,7 @@ impl QueueBatcher {
             settings.queue_max_bytes = settings.queue_max_bytes.max(other.queue_max_bytes);
         }
         self.batcher.reconfigure(settings);
+
         if own.is_some_and(|own| in_use.values().any(|other| *other != own)) {
             tracing::warn!(
                 queue = self.name,

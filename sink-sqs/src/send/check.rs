@@ -28,12 +28,14 @@ impl SqsSink {
             }
             Err(error) => return CheckStatus::Failed(error),
         };
+
         if exchange.reply.status == 200 {
             return match self.check_queue_attributes(&exchange.reply.body) {
                 Ok(()) => CheckStatus::Ok,
                 Err(error) => CheckStatus::Failed(error),
             };
         }
+
         let error = ReplyContext {
             exchange: &exchange,
             queue_url,
@@ -56,6 +58,7 @@ impl SqsSink {
         let Some(role) = &connection.assume_role else {
             return Ok(None);
         };
+
         let (is_exposed, finding) = if role.external_id.is_some() {
             let deadline = deadline.min(Instant::now() + connection.timeout);
             let client = &self.sending.client;
@@ -69,6 +72,7 @@ impl SqsSink {
             let is_managed = self.services.restrictions().is_some();
             (is_managed, "is used without assume_role.external_id")
         };
+
         Ok(is_exposed.then(|| {
             format!(
                 "the role {} {finding}, so another tenant could use it: its trust policy must \

@@ -62,6 +62,7 @@ pub(crate) fn with_fields<T>(
             config.inline_max_bytes,
         )),
     };
+
     with_buffer(|buffer| {
         let body = match &message {
             Some(message) if config.format != Format::Raw => {
@@ -80,6 +81,7 @@ pub(crate) fn with_fields<T>(
             None => attributes::trace_context(envelope, ctx.attributes()),
         };
         let attributes = attributes::select(config, body, standard, ctx.attributes())?;
+
         // SQS does not count the group id and the deduplication id.
         let size = body.len() + attributes::total_size(&attributes);
         let max = config.max_message_bytes;
@@ -91,6 +93,7 @@ pub(crate) fn with_fields<T>(
         if let Some(group_id) = &group_id {
             check_id(group_id).map_err(invalid_group_id)?;
         }
+
         Ok(read(MessageFields {
             body,
             quoted_body: &buffer.quoted,
@@ -249,8 +252,10 @@ fn members(fields: &MessageFields<'_>) -> String {
         .map(|(name, value)| name.len() + value.len() + 44)
         .sum();
     let mut out = String::with_capacity(fields.quoted_body.len() + attributes + IDS_AND_FRAME);
+
     out.push_str("\"MessageBody\":");
     out.push_str(fields.quoted_body);
+
     // SQS rejects an empty `MessageAttributes` object.
     if !fields.attributes.is_empty() {
         out.push_str(",\"MessageAttributes\":{");
@@ -269,6 +274,7 @@ fn members(fields: &MessageFields<'_>) -> String {
         }
         out.push('}');
     }
+
     if let Some(seconds) = fields.delay_seconds {
         out.push_str(",\"DelaySeconds\":");
         out.push_str(&seconds.to_string());
@@ -294,6 +300,7 @@ fn raw_text<'a>(config: &SinkConfig, body: &'a [u8]) -> Result<&'a str, SinkErro
         let text = format!("SQS cannot carry this raw body: {cause}; {remedy}");
         SinkError::permanent(code, text)
     };
+
     let text =
         str::from_utf8(body).map_err(|_| rejected("InvalidCharacters", "it is not UTF-8"))?;
     if text.is_empty() {

@@ -256,6 +256,7 @@ impl SqsSink {
         let batcher = config
             .batch
             .map(|settings| SharedBatcher::new(&config.queue, settings, &sending, services));
+
         // The scope omits the host: several host names and an ARN can name the same queue.
         let queue = ["sqs", &*config.connection.region, config.queue.url().path()];
         Ok(Self {
@@ -387,6 +388,7 @@ impl SqsSink {
         let deadline = ctx.deadline_within(self.config.connection.timeout)?;
         let (message, ordering_key) =
             ctx.encode_fitting(envelope, |ctx| self.encode(envelope, ctx))?;
+
         match &self.batcher {
             Some(batcher) if !ctx.is_direct() || ordering_key.is_some() => {
                 let tenant = envelope.tenant_id().unwrap_or_default();
@@ -405,6 +407,7 @@ impl SqsSink {
                 } else if let Some(deadline) = ctx.deadline() {
                     entry = entry.with_deadline(deadline);
                 }
+
                 let eager = self.is_eager.then(|| self.core.in_flight());
                 batcher.submit(entry, eager).await
             }
@@ -463,9 +466,11 @@ impl Sink for SqsSink {
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
         guarantees.supports_reserved_attributes = self.config.is_plain;
+
         if let Some(batch) = &self.config.batch {
             self.declare_queue(batch, &mut guarantees);
         }
+
         if is_fifo {
             let ordering = match self.batcher {
                 Some(_) => Ordering::PerKey,
@@ -476,6 +481,7 @@ impl Sink for SqsSink {
                 .with_dedup_window(DEDUP_WINDOW)
                 .with_dedup_scope(self.dedup_scope);
         }
+
         self.core.declare(guarantees)
     }
 
@@ -509,6 +515,7 @@ impl Sink for SqsSink {
             self.check_queue(&client, deadline),
             self.check_role(deadline)
         );
+
         let warning = match role {
             Ok(warning) => warning,
             // Both usually have the same cause.
@@ -518,6 +525,7 @@ impl Sink for SqsSink {
                 error.text()
             )),
         };
+
         let mut diagnosis = Diagnosis::new(status);
         diagnosis.warnings.extend(warning);
         diagnosis

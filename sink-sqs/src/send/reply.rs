@@ -53,6 +53,7 @@ pub(super) fn read_batch_reply(
             );
         }
     };
+
     let message_at = |index: Option<usize>| messages.get(index?);
     let mut answers = BatchReply::new(messages.len());
     for entry in response.successful {
@@ -63,6 +64,7 @@ pub(super) fn read_batch_reply(
         };
         answers.note(index, answer);
     }
+
     for entry in response.failed {
         let error = match message_at(entry.index) {
             Some(message) => {
@@ -73,6 +75,7 @@ pub(super) fn read_batch_reply(
         };
         answers.note(entry.index, Err(error));
     }
+
     let unknown = answers.foreign();
     (answers.finish(), unknown)
 }
@@ -126,6 +129,7 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
     if !message.body_md5.matches(&body_md5) {
         return Err(mismatch("body", &message.body_md5, &body_md5));
     }
+
     match (&message.attributes_md5, sent.attributes_md5) {
         (Some(expected), Some(shown)) if !expected.matches(&shown) => {
             return Err(mismatch("attributes", expected, &shown));
@@ -137,6 +141,7 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
         ),
         _ => {}
     }
+
     let mut receipt = Receipt::new();
     if let Some(id) = sent.message_id {
         receipt = receipt.with_provider_id(id);

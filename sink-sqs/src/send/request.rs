@@ -49,6 +49,7 @@ impl QueueSender {
             .client
             .call(SEND_MESSAGE.target, request, deadline);
         let exchange = call.instrument(span.clone()).await;
+
         let answer = exchange.and_then(|exchange| {
             let context = ReplyContext {
                 exchange: &exchange,
@@ -63,6 +64,7 @@ impl QueueSender {
             let [answer] = answers;
             answer
         });
+
         let answers = std::slice::from_ref(&answer);
         self.telemetry
             .request_ended(SEND_MESSAGE, began.elapsed(), answers, &span);
@@ -90,6 +92,7 @@ impl QueueSender {
             let error = SinkError::transient(Outcome::NotStored, "DeadlinePassed", text);
             return Some(vec![Err(error); messages.len()]);
         }
+
         let members = messages.iter().map(|message| message.members.as_str());
         let request = send_message_batch(&self.queue_url, members);
         let began = Instant::now();
@@ -99,6 +102,7 @@ impl QueueSender {
             .call(SEND_MESSAGE_BATCH.target, request, began + sink.timeout)
             .instrument(span.clone())
             .await;
+
         let answers = match exchange {
             Ok(exchange) if messages.len() > 1 && is_too_long(&exchange.reply) => {
                 self.telemetry
@@ -125,6 +129,7 @@ impl QueueSender {
             // A failure of the whole request applies to every message.
             Err(error) => messages.iter().map(|_| Err(error.clone())).collect(),
         };
+
         self.telemetry
             .request_ended(SEND_MESSAGE_BATCH, began.elapsed(), &answers, &span);
         Some(answers)
@@ -142,6 +147,7 @@ impl BatchSender for QueueSender {
             let sending = Box::pin(self.send_in_turn(message, flush));
             return vec![sending.instrument(Span::clone(caller)).await];
         }
+
         self.telemetry.batch_left(messages.len(), flush);
         let mut answers = Vec::<Answer>::with_capacity(messages.len());
         // A batch needs several requests if its sinks differ in endpoint or timeout, or if only
