@@ -75,6 +75,7 @@ impl SqsApi {
         let span = self.telemetry.span(operation);
         let call = self.client.call(operation.target, request, deadline);
         let exchange = call.instrument(span.clone()).await;
+
         let result = exchange.and_then(|exchange| {
             let reply = &exchange.reply;
             if reply.status == 200 {
@@ -87,6 +88,7 @@ impl SqsApi {
             let message = ErrorDocument::parse(&reply.body).message;
             Err(receipt_handle_error(error, message.as_deref()))
         });
+
         let code = result.as_ref().err().map_or("", SinkError::code);
         self.telemetry
             .request_ended(operation, began.elapsed(), code, &span);
@@ -142,6 +144,7 @@ impl SqsApi {
             _ => CHANGE_VISIBILITY_BATCH,
         };
         let request = to_json(&SettleBatch::new(queue_url, entries));
+
         let exchange = self
             .exchange::<BatchResponse>(operation, queue_url, request, deadline)
             .await;
@@ -150,6 +153,7 @@ impl SqsApi {
             // A failure of the whole request applies to every entry.
             Err(error) => return entries.iter().map(|_| Err(error.clone())).collect(),
         };
+
         let mut answers = BatchReply::new(entries.len());
         for entry in response.successful {
             answers.note(entry.index, Ok(Receipt::new()));
@@ -262,6 +266,7 @@ fn receipt_handle_error(error: SinkError, message: Option<&str>) -> SinkError {
         "does not exist",
         "not available",
     ];
+
     let message = message.unwrap_or_default().to_ascii_lowercase();
     let code = match error.code() {
         "ReceiptHandleIsInvalid" => "ReceiptHandleIsInvalid",
@@ -271,6 +276,7 @@ fn receipt_handle_error(error: SinkError, message: Option<&str>) -> SinkError {
         }
         _ => return error,
     };
+
     let mut expired = SinkError::permanent(
         code,
         "the message's visibility timeout has expired, or the message was deleted",

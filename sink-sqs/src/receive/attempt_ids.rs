@@ -48,6 +48,7 @@ impl ReceiveAttemptIds {
     pub(super) fn next(&self, max: usize) -> OpenAttempt<'_> {
         let mut unresolved = self.unresolved();
         unresolved.retain(|attempt| attempt.began.elapsed() < VALID);
+
         let reused = unresolved.iter().position(|attempt| attempt.max <= max);
         let attempt = match reused {
             Some(at) => unresolved.swap_remove(at),
@@ -57,6 +58,7 @@ impl ReceiveAttemptIds {
                 began: Instant::now(),
             },
         };
+
         OpenAttempt {
             ids: self,
             attempt,

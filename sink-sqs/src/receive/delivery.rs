@@ -117,16 +117,19 @@ impl SqsDelivery {
         if settlement != Settlement::Ack {
             self.context.send_deferred_if_idle();
         }
+
         // Try to acknowledge even after the lease has expired: a standard queue honors the delete
         // until another consumer receives the message.
         if !is_ours && settlement != Settlement::Ack {
             return Err(SettleError::Lost(None));
         }
+
         // Making it visible again would only repeat the handler in a busy loop.
         let count = self.received.redelivery_count().unwrap_or(0);
         if settlement != Settlement::Ack && self.context.attempt_limit.is_exceeded_by(count) {
             return Err(SettleError::Refused(not_dead_lettered()));
         }
+
         let change = Change {
             receipt_handle: Arc::clone(&self.receipt_handle),
             visibility_timeout: self.visibility_timeout(settlement),
@@ -135,6 +138,7 @@ impl SqsDelivery {
         let until = self.received.lease().until();
         let services = settler.queue.api.services.clone();
         let services = services.with_seed(self.context.jitter_seed);
+
         // An ack waits only while there are other messages that could join it.
         let may_wait = || {
             // This runs once the change is queued, so the end of the batch sends it too.

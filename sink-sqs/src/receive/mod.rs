@@ -309,6 +309,7 @@ impl SqsQueue {
             QueueRef::Url(url) => url.as_str().to_owned(),
             QueueRef::Name(name) => api.queue_url(name, None).await?,
         };
+
         let QueueSettings {
             visibility_timeout,
             attempt_limit,
@@ -331,6 +332,7 @@ impl SqsQueue {
             client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),
             ..api.clone()
         };
+
         // Without the policy, the consumer cannot tell which messages a release would dead-letter.
         let batches_groups =
             self.fifo_batches && self.is_fifo() && attempt_limit != AttemptLimit::Unknown;
@@ -370,6 +372,7 @@ impl SqsQueue {
             }
             (attributes, _) => attributes?,
         };
+
         let visibility_timeout = match self.config.visibility_timeout {
             Some(timeout) => timeout,
             None => attributes.visibility_timeout()?,
@@ -383,6 +386,7 @@ impl SqsQueue {
                 ),
             ));
         }
+
         let attempt_limit = match declared {
             Some(policy) => {
                 let source = SourceQueue {
@@ -395,6 +399,7 @@ impl SqsQueue {
             }
             None => AttemptLimit::of_queue(&attributes),
         };
+
         Ok(QueueSettings {
             visibility_timeout,
             attempt_limit,

@@ -87,6 +87,7 @@ impl RedrivePolicy {
                 ),
             ));
         }
+
         let incomplete = |missing| {
             Err(SourceError::config(
                 "IncompleteRedrive",
@@ -102,6 +103,7 @@ impl RedrivePolicy {
             (Some(_), None) => return incomplete("dead_letter"),
             (None, Some(_)) => return incomplete("max_attempts"),
         };
+
         if !(1..=1_000).contains(&max_attempts) {
             return Err(SourceError::config(
                 "MaxAttemptsOutOfRange",
@@ -114,6 +116,7 @@ impl RedrivePolicy {
                 format!("dead_letter of {queue} is not a queue name, URL or ARN: {why}"),
             )
         })?;
+
         Ok(Some(Self {
             max_attempts,
             dead_letter,
@@ -135,6 +138,7 @@ impl RedrivePolicy {
         let own = source.attributes.arn()?;
         let target = self.target(api, source).await?;
         let (owner, dead_letter) = split_arn(&target);
+
         if own == target {
             return Err(SourceError::config(
                 "DeadLetterIsSource",
@@ -164,10 +168,12 @@ impl RedrivePolicy {
                 ),
             ));
         }
+
         let policy = source.attributes.redrive_policy();
         if policy.is_some_and(|policy| is_same_policy(policy, &target, self.max_attempts)) {
             return Ok(());
         }
+
         let policy = WirePolicy {
             dead_letter_target_arn: target.as_str().into(),
             max_receive_count: self.max_attempts.into(),
@@ -197,6 +203,7 @@ impl RedrivePolicy {
             ),
             _ => error,
         };
+
         let url = match &self.dead_letter {
             DeadLetter::Queue(QueueRef::Url(url)) => url.as_str().to_owned(),
             DeadLetter::Queue(QueueRef::Name(name)) => {
@@ -214,6 +221,7 @@ impl RedrivePolicy {
                 url.map_err(|error| missing(error.into()))?
             }
         };
+
         let attributes = api.attributes(&url).await.map_err(missing)?;
         Ok(attributes.arn()?.to_owned())
     }

@@ -100,12 +100,14 @@ impl Settler {
         settings.linger = MAX_DEFERRAL.min(visibility_timeout / 4);
         settings.max_entries = NonZeroUsize::new(MAX_BATCH_ENTRIES).expect("a batch has entries");
         settings.max_inflight_partial = NonZeroUsize::new(MAX_PARTIAL_REQUESTS);
+
         // The number of unsettled deliveries already bounds the queue and the requests.
         settings.max_inflight = NonZeroUsize::MAX;
         settings.max_bytes = usize::MAX;
         settings.queue_max_entries = usize::MAX;
         settings.queue_max_tenant_entries = usize::MAX;
         settings.queue_max_bytes = usize::MAX;
+
         Self {
             batchers: in_batches.then(|| Batchers {
                 deletes: Batcher::new(queue.clone(), settings),
@@ -133,6 +135,7 @@ impl Settler {
             // Boxing keeps this large future out of the batched settlements.
             return Box::pin(api.settle(queue_url, change.entry())).await;
         };
+
         let batcher = match change.visibility_timeout {
             None => &batchers.deletes,
             Some(_) => &batchers.visibility_changes,
@@ -141,10 +144,12 @@ impl Settler {
         // Never called, because the batcher's queue is unbounded.
         let full = |full: QueueFull| full.into_error(Duration::ZERO);
         let mut submitted = pin!(batcher.submit(entry, full));
+
         // The first poll queues the entry. Deciding afterwards cannot miss a concurrent flush.
         if let Some(answer) = poll_immediate(&mut submitted).await {
             return answer.map(drop);
         }
+
         if !(self.defers.load(Ordering::SeqCst) && may_wait()) {
             batcher.flush();
         }

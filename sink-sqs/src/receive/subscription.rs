@@ -75,11 +75,13 @@ impl SqsSubscription {
             queue_url: Arc::clone(&queue.url),
         };
         let telemetry = queue.api.telemetry.clone();
+
         let is_fifo = queue.name.ends_with(".fifo");
         // Every receive counts as an attempt. If a group's messages were received together, a
         // poison message would use up the attempts of those behind it.
         let is_single =
             is_fifo && !queue.batches_groups && queue.attempt_limit != AttemptLimit::Unlimited;
+
         let settling = SettleContext {
             visibility: VisibilityExtender::new(calls.clone(), queue.visibility_timeout, telemetry),
             settler: Settler::new(calls, queue.settles_in_batches, queue.visibility_timeout),
@@ -97,6 +99,7 @@ impl SqsSubscription {
                 .into(),
             _thread: thread,
         };
+
         let receiver = Arc::new(MessageReceiver {
             max: match is_single {
                 true => 1,
@@ -106,6 +109,7 @@ impl SqsSubscription {
             settling: Arc::new(settling),
             queue,
         });
+
         let polled = Arc::clone(&receiver);
         let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
         let (timeout, wait) = (receiver.queue.api.timeout, receiver.queue.wait);
@@ -181,6 +185,7 @@ impl MessageReceiver {
             wait.as_secs(),
             queue.visibility_timeout.as_secs(),
         );
+
         let deadline = asked + wait + RECEIVE_MARGIN;
         let reply: Result<ReceiveReply, _> = queue
             .receiving
@@ -189,6 +194,7 @@ impl MessageReceiver {
         if let Some(attempt) = attempt {
             attempt.end(reply.as_ref().err());
         }
+
         let telemetry = &queue.api.telemetry;
         let messages = match reply {
             Ok(reply) => reply.messages,
@@ -197,6 +203,7 @@ impl MessageReceiver {
                 return Err(error.into());
             }
         };
+
         let is_empty = messages.is_empty();
         let batch = (queue.batches_groups && !is_empty)
             .then(|| Arc::new(FifoBatch(Arc::clone(&self.settling))));
@@ -212,6 +219,7 @@ impl MessageReceiver {
                 Err(code) => telemetry.damaged(&id, code),
             }
         }
+
         telemetry.received(deliveries.len(), "");
         Ok(match is_empty {
             true => Polled::Empty,
@@ -230,6 +238,7 @@ impl MessageReceiver {
             .settling
             .visibility
             .start(Arc::clone(&receipt_handle), asked);
+
         let limit = self.queue.attempt_limit;
         let is_last = message
             .receive_count
@@ -244,6 +253,7 @@ impl MessageReceiver {
                     .sent_timestamp
                     .map(|millis| UNIX_EPOCH + Duration::from_millis(millis)),
             );
+
         SqsDelivery {
             context: Arc::clone(&self.settling),
             received,
@@ -274,6 +284,7 @@ impl VerifiedMessage {
     fn new(message: ReceivedMessage) -> Result<Self, &'static str> {
         const INCOMPLETE: &str = "MessageIncomplete";
         const MISMATCH: &str = "Md5Mismatch";
+
         let (Some(receipt_handle), Some(body)) = (message.receipt_handle, message.body) else {
             return Err(INCOMPLETE);
         };
@@ -282,6 +293,7 @@ impl VerifiedMessage {
         {
             return Err(MISMATCH);
         }
+
         let attributes = message.message_attributes.into_iter();
         let attributes: Option<Vec<_>> = attributes
             .map(|(name, attribute)| {
@@ -293,6 +305,7 @@ impl VerifiedMessage {
             })
             .collect();
         let attributes = attributes.ok_or(INCOMPLETE)?;
+
         if let Some(shown) = &message.attributes_md5 {
             let hashed = attributes.iter();
             let hashed = hashed.map(|(name, data_type, value)| (&**name, &**data_type, &**value));
@@ -301,6 +314,7 @@ impl VerifiedMessage {
                 return Err(MISMATCH);
             }
         }
+
         let system = message.system.unwrap_or_default();
         let mut attributes: Vec<_> = attributes
             .into_iter()
@@ -311,6 +325,7 @@ impl VerifiedMessage {
         {
             attributes.push((TRACE_HEADER.to_owned(), header.into()));
         }
+
         let count = system.approximate_receive_count;
         Ok(Self {
             id: message.message_id.unwrap_or_default(),

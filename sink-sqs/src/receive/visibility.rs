@@ -115,6 +115,7 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
         let due = half_way(now, until);
         let latest = asked + MAX_HIDDEN - END_MARGIN;
         let (extender, lease) = LeaseExtender::new(Some(until));
+
         let mut state = self.shared.state();
         state.latest += 1;
         let number = state.latest;
@@ -128,6 +129,8 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
         };
         state.messages.insert(number, message);
         self.shared.telemetry.leased(state.messages.len());
+
+        // A task that sleeps past this message's first extension must reset its timer.
         if state
             .tasks
             .values()
@@ -137,6 +140,7 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
             self.shared.wake.notify_waiters();
         }
         drop(state);
+
         self.run_on_this_runtime();
         VisibilityTimeout {
             number,
@@ -156,6 +160,7 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
         // Unlock first: a runtime that is shutting down drops the task immediately, and dropping
         // `Running` takes the lock.
         drop(state);
+
         let running = Running {
             shared: Arc::clone(&self.shared),
             runtime: runtime.id(),
@@ -304,11 +309,13 @@ fn take_due<C>(
         !is_over
     });
     shared.telemetry.leased(state.messages.len());
+
     if state.messages.is_empty() && in_flight == 0 {
         // Unregister under the lock, so that a new message never relies on an exiting task.
         state.tasks.remove(&runtime);
         return None;
     }
+
     let capacity = MAX_CALLS.saturating_sub(in_flight);
     // Look ahead slightly, so that messages received at about the same time share a batch.
     let ahead = now + shared.timeout / 10;
@@ -325,6 +332,7 @@ fn take_due<C>(
             next = next.min(at);
         }
     }
+
     let mut calls = Vec::new();
     if is_due {
         // Earliest expiry first.
@@ -336,6 +344,7 @@ fn take_due<C>(
         // which then handles any messages that exceeded the capacity.
         next = next.max(now + LEAST_PAUSE);
     }
+
     state.tasks.insert(runtime, Some(next));
     Some((calls, next))
 }
@@ -356,10 +365,12 @@ fn call_for<C>(
         deadline: now + shared.timeout,
         in_flight,
     };
+
     for (until, number) in messages {
         let Some(message) = state.messages.get_mut(number) else {
             continue;
         };
+
         let left = message.latest.saturating_duration_since(now).as_secs();
         let seconds = left.min(shared.timeout.as_secs());
         if now + Duration::from_secs(seconds) <= message.until {
@@ -367,18 +378,21 @@ fn call_for<C>(
             message.due = None;
             continue;
         }
+
         message.call = Some(ends.clone());
         call.leases.push((*number, Arc::clone(&message.lease)));
         let handle = Arc::clone(&message.receipt_handle);
         call.request.push((handle, seconds));
         call.deadline = call.deadline.min(*until);
     }
+
     (!call.leases.is_empty()).then_some(call)
 }
 
 async fn extend<C: ChangeVisibility>(shared: &Shared<C>, call: ExtendCall) {
     let answers = shared.calls.change(&call.request, call.deadline).await;
     let now = Instant::now();
+
     let mut failed = 0;
     let mut first = None;
     {
@@ -415,9 +429,12 @@ async fn extend<C: ChangeVisibility>(shared: &Shared<C>, call: ExtendCall) {
         }
         shared.telemetry.leased(state.messages.len());
     }
+
     if let Some(error) = first {
         shared.telemetry.not_extended(failed, &error);
     }
+
+    // This wakes the settlements that wait in `stop`, so it must follow the lease updates.
     drop(call.in_flight);
 }
 
