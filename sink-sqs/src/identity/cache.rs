@@ -190,6 +190,7 @@ impl Cache {
                 state.is_forced = true;
             }
         }
+
         self.wait_for(|state, now| match state.cached(now)? {
             Ok(current) if current.fingerprint() == rejected => match &state.failure {
                 _ if state.is_forced => None,
@@ -231,6 +232,7 @@ impl Cache {
                 state.used_at = Instant::now();
                 (read(&state, now), state.is_refresh_due(now))
             };
+
             // The timer of a refresh that is due may be on an idle runtime.
             if result.is_none() || is_due {
                 self.refresher().wake.notify_one();
@@ -296,6 +298,7 @@ impl Shared {
 
     fn finish_refresh(&self, loaded: Result<Credentials, SinkError>) {
         crate::telemetry::credentials_refreshed(loaded.as_ref().err());
+
         let (now, mut state) = (self.services.now(), self.state());
         state.is_forced = false;
         match loaded {
@@ -324,6 +327,7 @@ impl Shared {
                 state.failure = Some(Failure { error, at });
             }
         }
+
         self.refreshed.notify_waiters();
     }
 

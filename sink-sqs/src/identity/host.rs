@@ -90,6 +90,7 @@ fn from_environment(services: &HostServices) -> Result<Option<Credentials>, Sink
             ));
         }
     };
+
     let token = token.as_ref().map(|token| token.as_str());
     let credentials = Credentials::new(&id, &secret, token, "environment");
     if !credentials.secrets().all(is_token) {

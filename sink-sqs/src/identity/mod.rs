@@ -83,6 +83,7 @@ impl Identity {
         let Some(options) = &connection.assume_role else {
             return identity;
         };
+
         identity.key = format!("{} {}", identity.key, options.fingerprint().to_hex()).into();
         let session_key = format!("{} {}", identity.key, backend.key());
         let role = Role {
@@ -91,6 +92,7 @@ impl Identity {
             backend,
             slots: shared(services, "", PerRuntime::new),
         };
+
         let sessions = shared(services, "", RetainedSessions::default);
         let create = || Cache::new(role.source(), failure_log(services), services);
         Self {
@@ -156,6 +158,7 @@ impl Identity {
         let Some(cache) = self.provider.cache() else {
             return loading.await;
         };
+
         let start = Instant::now();
         // A queued role is deferred early. Otherwise its session could arrive just before the
         // deadline, and the wait would make the SQS request time out.
@@ -202,12 +205,14 @@ fn caller(
     if let Some(credentials) = &connection.credentials {
         return Provider::Fixed(credentials.clone());
     }
+
     let has_profile = connection.profile.is_some();
     let mut key = caller_fingerprint(connection, services).to_hex();
     // The application's provider has its own region and HTTP client.
     if has_profile || services.extension::<HostIdentity>().is_none() {
         key += backend.key();
     }
+
     let source = HostSource {
         has_profile,
         backend: Arc::clone(backend),

@@ -116,11 +116,13 @@ impl RoleSource {
         let Some(rejection) = error.and_then(|error| Rejection::from_code(&error.code)) else {
             return Ok(false);
         };
+
         let replacing = self.role.caller.replace(&attempt.caller, rejection);
         if rejection == Rejection::Invalid {
             self.progress().step = Step::LoadingCaller;
             return Ok(replacing.await?.is_some());
         }
+
         // A denial nearly always concerns the role, so it is reported at once. In case the host's
         // session was revoked, one poll starts its refresh for the next attempt.
         let loaded_at = self.role.caller.loaded_at(&attempt.caller);
@@ -146,6 +148,7 @@ impl RoleSource {
             }
             None => String::new(),
         };
+
         let step = format!("cannot assume the role {}", self.role.options.role_arn);
         error.into_error(&step, &hint)
     }

@@ -49,6 +49,7 @@ impl Connector {
             true => ConnectorError::timeout(error.into()),
             false => ConnectorError::io(error.into()),
         };
+
         let request = request
             .try_into_http1x()
             .map_err(|error| ConnectorError::user(error.into()))?
@@ -56,10 +57,12 @@ impl Connector {
             .map(|body| body.bytes().unwrap_or_default().to_vec());
         let mut request = reqwest::Request::try_from(request).map_err(failed)?;
         *request.timeout_mut() = self.read_timeout;
+
         let client = self.pool.client().await.map_err(|problems| {
             ConnectorError::user(std::io::Error::other(problems.to_string()).into())
         })?;
         let response = client.execute(request).await.map_err(failed)?;
+
         if let Ok(mut last) = self.last_error_response.lock() {
             let (server, status) = (
                 response.url().host_str().unwrap_or_default(),
@@ -67,6 +70,7 @@ impl Connector {
             );
             *last = (!status.is_success()).then(|| format!("{server} responded with {status}"));
         }
+
         let response = http::Response::from(response).map(SdkBody::from_body_1_x);
         HttpResponse::try_from(response).map_err(|error| ConnectorError::user(error.into()))
     }

@@ -46,6 +46,7 @@ pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkE
         }
         Some(error)
     });
+
     let step = format!("{HOST_STEP} from {provider}");
     match from_sts {
         Some(error) => error.into_error(&step, ""),
@@ -120,6 +121,7 @@ fn rejected(operation: &str, error: &ErrorMetadata) -> StsError {
         let word = message.split_once(label)?.1.split_whitespace().next()?;
         word.starts_with(prefix).then(|| shown(word, 200))
     };
+
     let code = shown(error.code().unwrap_or("an unexpected response"), 64);
     let mut text = word_after("perform: ", "sts:").unwrap_or_else(|| operation.to_owned());
     for (preposition, label) in [("by", "User: "), ("on", "resource: ")] {
@@ -131,6 +133,7 @@ fn rejected(operation: &str, error: &ErrorMetadata) -> StsError {
     if let Some(policy) = POLICIES.iter().find(|policy| message.contains(**policy)) {
         text += &format!(" (cause: {policy})");
     }
+
     StsError {
         code,
         text: text + endpoint_hint(),

@@ -70,6 +70,7 @@ impl Sdk {
         services: &HostServices,
     ) -> Result<Arc<Self>, Problems> {
         let pool = sqs_pool.for_credentials(connection, services)?;
+
         let region = match host_region(services) {
             Some(host) if can_issue_credentials(&host, &connection.region) => StsRegion::Host(host),
             _ => StsRegion::Queue(connection.region.clone()),
@@ -82,6 +83,7 @@ impl Sdk {
             problems.add("assume_role", text);
             return Err(problems);
         }
+
         let profile = &connection.profile;
         let key = format!("{profile:?} {region:?} {chosen:?} {}", pool.identity);
         services.pool().get_or_try_create(&key, || {
@@ -122,6 +124,7 @@ impl Sdk {
         let config = config
             .with_use_fips(use_fips.filter(|_| has_fips_endpoints(region.as_ref())))
             .with_use_dual_stack(use_dual_stack);
+
         match &self.profile {
             Some(name) => {
                 let profile = ProfileFileCredentialsProvider::builder().configure(&config);
@@ -143,6 +146,7 @@ impl Sdk {
         if let Some(cached) = cached.filter(|it| it.built_at.elapsed() < CLIENT_LIFETIME) {
             return cached.client;
         }
+
         let region = match &self.region_of_roles {
             Some(region) => Region::new(region.clone()),
             None => self.region().await,
@@ -157,6 +161,7 @@ impl Sdk {
             .identity_cache(IdentityCache::no_cache())
             .no_credentials();
         let client = aws_sdk_sts::Client::new(&config.load().await);
+
         *lock() = Some(StsClient {
             client: client.clone(),
             built_at: Instant::now(),
@@ -205,6 +210,7 @@ impl Backend for Sdk {
             .customize()
             .config_override(aws_sdk_sts::Config::builder().credentials_provider(caller));
         let response = without_logs(request.send()).await;
+
         let response = response.map_err(|error| {
             let mut error = assume_role_failed(&error);
             let region = sts.config().region().filter(|it| is_opt_in(it.as_ref()));
@@ -216,6 +222,7 @@ impl Backend for Sdk {
             }
             error
         })?;
+
         let session = response.credentials.and_then(|session| {
             Some(aws_credential_types::Credentials::new(
                 session.access_key_id,
