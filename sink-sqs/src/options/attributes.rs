@@ -87,6 +87,7 @@ pub(crate) fn first_rejected(text: &str) -> Option<char> {
     {
         return None;
     }
+
     text.chars().find(|c| {
         !matches!(c,
             '\t' | '\n' | '\r' | '\u{20}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..)

@@ -94,6 +94,7 @@ impl<'a> Location<'a> {
                 problems.add("region", text);
             }
         }
+
         let region = region.map(str::to_owned).or_else(|| host_region(services));
         let problem = match region.as_deref().map(str::trim) {
             Some(region) if is_region(region) => return Some(region.to_owned()),

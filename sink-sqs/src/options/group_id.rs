@@ -32,6 +32,7 @@ impl MessageGroup {
     /// Returns the reason if the template is malformed or can never produce a valid id.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let template = Template::parse(text)?;
+
         let mut length = 0;
         for piece in template.pieces() {
             if let Piece::Literal(literal) = piece {
@@ -42,6 +43,7 @@ impl MessageGroup {
         if length > ID_MAX_CHARS {
             return Err(InvalidId::Long(length).to_string());
         }
+
         let id_of = Arc::new(move |envelope: &Envelope| {
             let (tenant, source) = (envelope.tenant_id(), envelope.source_id());
             template.expand(tenant, source, String::push_str)

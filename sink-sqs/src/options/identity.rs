@@ -16,6 +16,7 @@ pub(super) fn check_host_identity(
     if restrictions.is_none_or(Restrictions::allows_host_identity) {
         return;
     }
+
     let (option, remedy) = match role {
         // A profile could select a more privileged identity with which to assume the role.
         _ if profile.is_some() => ("profile", "remove this option"),

@@ -91,18 +91,22 @@ macro_rules! options_with_connection {
                     region: present(&self.region),
                 };
                 let target = location.resolve(services, problems);
+
                 let keys = [&self.access_key_id, &self.secret_access_key, &self.session_token];
                 let credentials = credentials(keys, problems);
                 let profile = profile(&self.profile, credentials.is_some(), problems);
                 let role = self.assume_role.as_ref();
                 let assume_role = role.and_then(|role| assume_role(role, problems));
                 let http = http(self.http.as_ref(), problems);
+
+                // Return only now, so that the problems of the other options are reported too.
                 let target = target?;
                 if credentials.is_none() {
                     check_restrictions(&target, http.proxy.as_ref(), services, problems);
                     let (profile, role) = (profile.as_deref(), assume_role.as_ref());
                     check_host_identity(profile, role, services, problems);
                 }
+
                 Some(Connection {
                     endpoint: target.endpoint,
                     region: target.region,
@@ -289,14 +293,17 @@ impl SinkOptions {
     ) -> Result<SinkConfig, Problems> {
         let queue = parsed("queue_url", &self.queue_url, QueueUrl::parse, &mut problems);
         let connection = self.connection("queue_url", queue.as_ref(), services, &mut problems);
+
         let is_fifo = queue.as_ref().is_some_and(QueueUrl::is_fifo);
         let of_fifo = is_fifo.then_some("{tenant_id}/{source_id}");
         let group = present(&self.message_group_id).or(of_fifo);
         let group =
             group.and_then(|group| problems.ok_at("message_group_id", MessageGroup::parse(group)));
+
         let max = self.max_message_bytes.unwrap_or(1_048_576);
         let inline_max_bytes = inline_limit(self.inline_max_bytes, Some(max), &mut problems);
         let max_message_bytes = size(Some(max), 0);
+
         let mut batch = BatchSettings::default();
         batch.linger = self
             .batch_linger_ms
@@ -309,6 +316,7 @@ impl SinkOptions {
             size(self.batch_queue_tenant_max, batch.queue_max_tenant_entries);
         batch.max_inflight = count(self.batch_max_inflight, services.sink_concurrency());
         let batch = self.batch.unwrap_or(true).then_some(batch);
+
         if batch.is_some_and(|batch| batch.queue_max_bytes < max_message_bytes) {
             problems.add(
                 "batch_queue_max_bytes",
@@ -318,6 +326,7 @@ impl SinkOptions {
                 ),
             );
         }
+
         // Each `None` has already been reported as a problem.
         let (Some(queue), Some(connection)) = (queue, connection) else {
             return Err(problems);
@@ -372,10 +381,12 @@ impl QueueOptions {
         let (Some(queue), Some(mut connection)) = (queue, connection) else {
             return Err(problems);
         };
+
         // Each handler may need a connection for its settlement. A smaller pool would close and
         // reopen them with every burst.
         let max_idle = self.http.as_ref().and_then(|it| it.pool_max_idle_per_host);
         connection.http.pool_max_idle_per_host = size(max_idle, 1_024);
+
         let seconds = |millis| whole_seconds(Duration::from_millis(millis));
         problems.into_result(QueueConfig {
             queue,
@@ -427,6 +438,7 @@ fn credentials(keys: [&Option<String>; 3], problems: &mut Problems) -> Option<Cr
             problems.add(name, TOKEN_RULE);
         }
     }
+
     let (missing, set) = match keys {
         [Some(id), Some(secret), token] => {
             return Some(Credentials::new(id, secret, token, "options"));
@@ -486,6 +498,7 @@ fn assume_role(options: &AssumeRoleOptions, problems: &mut Problems) -> Option<A
             problems.add_unreadable(path, text);
         }
     }
+
     let role_arn = parsed(
         "assume_role.role_arn",
         &options.role_arn,
@@ -495,6 +508,7 @@ fn assume_role(options: &AssumeRoleOptions, problems: &mut Problems) -> Option<A
         },
         problems,
     );
+
     let mut name = |path, value, length: RangeInclusive<usize>, others| {
         let (least, most) = (length.start(), length.end());
         let expected = format!("expected {least} to {most} letters, digits and {others}");
@@ -507,6 +521,7 @@ fn assume_role(options: &AssumeRoleOptions, problems: &mut Problems) -> Option<A
     let (id, session) = (&options.external_id, &options.session_name);
     let external_id = name("assume_role.external_id", id, 2..=1_224, "_+=,.@:/-");
     let session_name = name("assume_role.session_name", session, 2..=64, "_+=,.@-");
+
     Some(AssumeRole {
         role_arn: role_arn?,
         external_id,

@@ -41,6 +41,7 @@ impl QueueUrl {
         if text.starts_with("arn:") {
             return Self::parse_arn(text);
         }
+
         let url = parse_http_url(text, EXAMPLE)?;
         let name = match url.path().rsplit('/').next() {
             Some(name) if !name.is_empty() => name.to_owned(),
@@ -53,6 +54,7 @@ impl QueueUrl {
                     .to_owned(),
             );
         }
+
         Ok(Self {
             text: text.to_owned(),
             url,
@@ -213,6 +215,7 @@ fn region_of_labels(labels: &str, is_default_partition: bool) -> Option<&str> {
     if labels == "queue" && is_default_partition {
         return Some("us-east-1");
     }
+
     let region = if let Some(region) = labels
         .strip_prefix("sqs.")
         .or_else(|| labels.strip_prefix("sqs-fips."))
