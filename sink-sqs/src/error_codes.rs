@@ -42,6 +42,7 @@ pub(crate) fn classify<'a>(
         class: Transient,
         hint: "SQS returned an unknown error code",
     });
+
     // `Transient` is the default class, so a throttling status overrides it.
     if meaning.class == Transient && is_throttle_status(status) {
         return CodeMeaning {

@@ -63,11 +63,13 @@ impl ReplyContext<'_> {
         if (200..=299).contains(&reply.status) {
             return reply.identify(unexpected("unexpected success status other than 200"));
         }
+
         let document = ErrorDocument::parse(&reply.body);
         let codes = codes(reply, &document);
         let Some(first) = codes.first() else {
             return self.not_from_sqs();
         };
+
         // Use the first known code, because some emulators send only `Sender` in one of the places.
         let mut meaning = classify(codes.iter().copied(), reply.status);
         let message = document.message.as_deref();
@@ -79,6 +81,7 @@ impl ReplyContext<'_> {
             meaning.hint = "the endpoint speaks only the Query protocol, but this client needs the \
                             JSON protocol: upgrade the emulator";
         }
+
         let outcome = match reply.status {
             // The failure may have occurred after the message was stored, whatever the status.
             _ if meaning.code == "InternalFailure" => Outcome::Unknown,
@@ -158,6 +161,7 @@ impl ReplyContext<'_> {
             ),
             None => consuming_hint(&meaning).to_owned(),
         };
+
         match meaning.code {
             UNKNOWN_CODE => text = format!("{text} (`{}`)", shown(normalise(spelling), 64)),
             code if concerns_resource(code) => text = format!("{text} ({})", self.request()),
@@ -168,6 +172,7 @@ impl ReplyContext<'_> {
             }
             _ => {}
         }
+
         match message {
             None => text,
             Some(message) if self.is_safe_to_quote(message) => {
@@ -197,6 +202,7 @@ impl ReplyContext<'_> {
         const PIECE: usize = 16;
         /// Shorter secrets, such as an emulator's `test`, would match by chance.
         const LEAST_SECRET: usize = 6;
+
         let mut secrets = self
             .exchange
             .credentials
@@ -205,6 +211,7 @@ impl ReplyContext<'_> {
         if secrets.any(|secret| text.contains(secret)) {
             return false;
         }
+
         let Some(sent) = self.message else {
             return true;
         };
@@ -349,6 +356,7 @@ impl ErrorDocument {
                 ..Self::default()
             };
         }
+
         let Ok(Value::Object(mut members)) = serde_json::from_slice(body) else {
             return Self::default();
         };

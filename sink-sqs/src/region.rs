@@ -97,6 +97,7 @@ pub(crate) fn regional_endpoint(region: &str, variant: EndpointVariant) -> Optio
         (Partition::EuropeanSovereign, true) => "api.amazonwebservices.eu",
         (Partition::Isolated(_), _) => return None,
     };
+
     let is_always_fips = partition == Partition::GovCloud && !variant.is_dual_stack;
     let has_fips = has_fips_endpoints(region);
     if variant.is_fips && !has_fips {

@@ -146,10 +146,12 @@ impl SinkTelemetry {
         for answer in answers {
             *by_code.entry(code_of(answer)).or_default() += 1;
         }
+
         // A request counts as failed only if all its messages failed. The empty code of a success
         // sorts first.
         let error = by_code.first_key_value().map_or("", |(code, _)| code);
         record_duration(operation, self.label(), took, error, span);
+
         catch_recorder_panic(|| {
             for (code, count) in by_code {
                 counter!(

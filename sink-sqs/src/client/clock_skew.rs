@@ -59,6 +59,7 @@ impl SigningTime {
         // A cached response has a stale `Date`.
         let is_measure = !reply.headers.contains_key(header::AGE) && took <= LONGEST_EXCHANGE;
         let ahead_of = |time| reply.clock_ahead_of(time + took / 2).filter(|_| is_measure);
+
         match (ahead_of(self.at), ahead_of(self.wall)) {
             (Some(of_signature), Some(of_host)) => {
                 let is_apart = Duration::from_millis(of_signature.unsigned_abs()) > TOLERATED;

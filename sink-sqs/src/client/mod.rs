@@ -46,6 +46,7 @@ impl Client {
     pub(crate) fn new(connection: &Connection, services: &HostServices) -> Result<Self, Problems> {
         let pool = HttpPool::shared(connection, services)?;
         let principal = Identity::new(connection, &pool, services)?;
+
         let keys = principal.key();
         let identity = format!(
             "{} {} {:?} {} {keys}",
@@ -58,6 +59,7 @@ impl Client {
             "timeout_ms is {}; the delivery's deadline may be earlier",
             connection.timeout.as_millis()
         );
+
         Ok(Self {
             principal,
             connection: Arc::new(connection.clone()),
@@ -143,6 +145,7 @@ impl Client {
         let Some(code) = refusal_code(reply) else {
             return Ok(None);
         };
+
         let may_be_skew = matches!(
             code,
             "InvalidSignature" | "RequestExpired" | "RequestTimeTooSkewed" | "AuthFailure"
@@ -150,6 +153,7 @@ impl Client {
         if may_be_skew && signed.was_out_of_date(reply, self.services.now(), &self.skew) {
             return self.principal.credentials(deadline).await.map(Some);
         }
+
         match Rejection::from_code(code) {
             Some(rejection) => {
                 self.principal

@@ -69,11 +69,14 @@ impl Signer {
     ) -> Result<HeaderMap, SinkError> {
         let keys = credentials.for_signing();
         let Self { host, region, .. } = self;
+
         // Convert `2026-11-30T12:00:00.5Z` to `20261130T120000Z`.
         let written = DateTime::from(time).fmt(Format::DateTime).map_err(failed)?;
         let stamp = [&written[..19].replace(['-', ':'], ""), "Z"].concat();
         let date = &stamp[..8];
         let scope = [date, "/", region, "/", SERVICE, "/aws4_request"].concat();
+
+        // The canonical request of SigV4, which lists the signed headers in alphabetical order.
         let (token_start, token, signed) = match keys.session_token() {
             None => ("", "", SIGNED),
             Some(token) => ("\nx-amz-security-token:", token, SIGNED_WITH_TOKEN),
@@ -95,6 +98,7 @@ impl Signer {
             &sha256_hex(body),
         ]
         .concat();
+
         let hash = sha256_hex(request.as_bytes());
         let to_sign = ["AWS4-HMAC-SHA256\n", &stamp, "\n", &scope, "\n", &hash].concat();
         let authorization = [

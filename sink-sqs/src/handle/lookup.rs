@@ -77,6 +77,7 @@ impl Attempt {
                 let _ = result.set(Failure { error, at, unix_ms });
             }
         };
+
         Self {
             task: tokio::spawn(lookup.with_current_subscriber()),
             abandon_at,

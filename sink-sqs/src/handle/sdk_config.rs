@@ -54,6 +54,8 @@ impl SqsQueue {
             });
 
         problems.into_result(())?;
+
+        // The proxy depends on the endpoint, so a first handle is built only to resolve that.
         let direct = Self::for_queue_with(&queue, options.clone(), &services)?;
         let http = options.http.get_or_insert_default();
         if http.proxy.is_none() {

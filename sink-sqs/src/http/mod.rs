@@ -141,11 +141,13 @@ impl HttpPool {
         let Connection { http, timeout, .. } = connection;
         let roots = Roots::shared(&http.root_certificates, services)?;
         let needs_tls = connection.needs_tls();
+
         let system_roots = services.system_roots_fingerprint().to_hex();
         let identity = format!(
             "{http:?} {timeout:?} {needs_tls} {} {system_roots}",
             roots.key
         );
+
         services.pool().get_or_try_create(&identity, || {
             let settings = PoolSettings {
                 needs_tls,
@@ -222,9 +224,11 @@ impl HttpPool {
             body: Some(body),
             progress: progress.clone(),
         }));
+
         let client = self.client().await.map_err(HttpError::NoClient)?;
         let sent = client.execute(request).await;
         let mut response = sent.map_err(|error| HttpError::NoReply(error.without_url()))?;
+
         let length = response.content_length().map(usize::try_from);
         let length = length.and_then(Result::ok).unwrap_or(0);
         let mut reply = HttpReply {

@@ -45,6 +45,7 @@ impl Roots {
             }
         }
         let configured = problems.into_result(configured)?;
+
         let key = Fingerprint::of(configured.iter().map(|root| &**root)).to_hex();
         services.pool().get_or_try_create(&key, || {
             Ok(Self {
@@ -79,6 +80,7 @@ impl Roots {
         if let Some(loaded) = loaded.as_ref().filter(|it| it.system_roots == system_roots) {
             return Ok(loaded.config.clone());
         }
+
         let provider = CryptoProvider::get_default()
             .map_or_else(|| Arc::new(aws_lc_rs::default_provider()), Arc::clone);
         let verifier =
@@ -89,6 +91,7 @@ impl Roots {
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         *loaded = Some(Loaded {
             system_roots,
             config: config.clone(),

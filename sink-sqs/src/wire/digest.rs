@@ -49,6 +49,7 @@ pub(crate) fn attributes_md5<'a>(
     if attributes.is_empty() {
         return None;
     }
+
     // SQS sorts names by byte value, not by locale.
     attributes.sort_unstable_by_key(|(name, _, _)| *name);
     // Buffer the input, because hashing many small pieces costs more than copying them.
