@@ -219,6 +219,7 @@ impl Breaker {
     pub(super) fn start(&mut self, received: &Received, is_retried_as_copy: bool) -> Ticket {
         self.last_ticket.0 += 1;
         let ticket = self.last_ticket;
+
         if let State::Closed(first) = &mut self.state {
             let counts = is_first_delivery(received) || {
                 let message = Identity::of(received, is_retried_as_copy);

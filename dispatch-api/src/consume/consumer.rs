@@ -278,11 +278,13 @@ impl Consumer {
                 sleep_until(outage.not_before).await;
             }
         };
+
         let subscription = tokio::select! {
             biased;
             () = stop.requested() => return Ok(ConsumerReport::default()),
             opened = opening => opened?,
         };
+
         let origin = Some(Origin { source, plan });
         Ok(self
             .drive(subscription, origin, outage, handler, stop)

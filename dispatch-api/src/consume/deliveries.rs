@@ -90,6 +90,7 @@ impl<H: Handler> Deliveries<H> {
         let observer = Arc::clone(observer);
         let context = Context::new(handler, settings, observer, release_is_attempt, sender);
         let now = Instant::now();
+
         Self {
             context: Arc::new(context),
             broker,
@@ -207,11 +208,13 @@ impl<H: Handler> Deliveries<H> {
         if self.is_stopping() && !self.broker.locks_groups {
             return self.give_back(None, [delivery]);
         }
+
         let group = delivery.received().group();
         let Some(name) = group.filter(|_| self.broker.is_ordered).map(str::to_owned) else {
             let group = None;
             return self.ready.push_back(Ready { group, delivery });
         };
+
         match self.groups.admit(&name, self.ended_receives, delivery) {
             Admitted::Starts(delivery) => self.ready.push_back(Ready {
                 group: Some(name),
@@ -392,6 +395,7 @@ impl<H: Handler> Deliveries<H> {
         if let Some(settlement) = ended.settlement {
             self.streaks.handler_ended(settlement);
         }
+
         let others_succeed = match &ended.group {
             Some(Group::Handling(name) | Group::Batched(name)) if self.broker.locks_groups => {
                 self.failed_groups.record(name, &ended.verdict)
@@ -419,6 +423,7 @@ impl<H: Handler> Deliveries<H> {
                 self.intake.handler_freed(ended.ran, now);
             }
         }
+
         if let Some(retry) = ended.retry {
             self.hold_or_settle(retry);
         }
@@ -444,6 +449,7 @@ impl<H: Handler> Deliveries<H> {
                 releases.unhandled.extend(behind);
             }
         }
+
         self.continue_group(name);
     }
 
@@ -487,6 +493,7 @@ impl<H: Handler> Deliveries<H> {
                 retry.group = Some(Group::Held(name));
             }
         }
+
         self.held.push_back(retry);
     }
 
@@ -531,6 +538,7 @@ impl<H: Handler> Deliveries<H> {
             self.streaks
                 .settled(&done.received, done.settlement, done.is_settled);
         }
+
         let name = match done.group {
             None => return,
             Some(Group::Returning(name)) => return self.groups.release_finished(&name),
@@ -544,6 +552,7 @@ impl<H: Handler> Deliveries<H> {
                 name
             }
         };
+
         if !done.is_settled || done.settlement.brings_it_back() {
             let receives = self.started_receives;
             let behind = self.groups.restart(&name, &done.received, receives);

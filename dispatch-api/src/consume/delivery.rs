@@ -171,6 +171,7 @@ where
     let latest = Instant::now() + SETTLEMENT_RETRY_TIMEOUT;
     let latest = until.map_or(latest, |until| until.min(latest));
     let mut attempt = NonZeroU32::MIN;
+
     loop {
         let Err(error) = settle().await else {
             return Ok(());
@@ -178,6 +179,7 @@ where
         if !is_idempotent && error.outcome() == Outcome::Unknown {
             return Err(error);
         }
+
         let own = throttle_after(attempt, services.draw());
         let pause = match error.class() {
             ErrorClass::RetryAfter(asked) => own.max(asked),
@@ -187,6 +189,7 @@ where
         if latest.saturating_duration_since(Instant::now()) <= pause {
             return Err(error);
         }
+
         sleep(pause).await;
         attempt = attempt.saturating_add(1);
     }

@@ -101,16 +101,19 @@ impl<H: Handler> Driver<H> {
         let mut stop_changed = stop.watch();
         let mut timer = pin!(sleep_until(Instant::now()));
         self.opened();
+
         loop {
             let now = Instant::now();
             let requested = *stop_changed.borrow_and_update();
             let deadline = requested.and_then(|deadline| self.stop_by(deadline, now));
+
             let due = self.deliveries.advance(now);
             self.report_health();
             let next_receive = self.start_receives(now);
             if self.is_ending() && self.receiving.is_empty() && self.deliveries.are_finished() {
                 break;
             }
+
             let wake_at = [deadline, due, next_receive].into_iter().flatten().min();
             if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
                 timer.as_mut().reset(at);
@@ -130,6 +133,7 @@ impl<H: Handler> Driver<H> {
                 () = &mut timer, if wake_at.is_some() => {}
             }
         }
+
         self.subscription.close().await;
         self.outage.set_consuming(false);
         self.report_health();
@@ -157,6 +161,7 @@ impl<H: Handler> Driver<H> {
             self.log_stop(deadline.saturating_duration_since(now));
         }
         self.deliveries.stop_by(deadline);
+
         if now < deadline {
             self.phase = Phase::Stopping;
         } else if self.phase != Phase::Abandoning {
@@ -201,18 +206,21 @@ impl<H: Handler> Driver<H> {
         if now < self.outage.not_before {
             return Some(self.outage.not_before);
         }
+
         if self.is_stale {
             if self.receiving.is_empty() && self.opening.is_empty() {
                 self.opening.extend(self.reopen());
             }
             return None;
         }
+
         loop {
             let max = match self.deliveries.next_receive(now) {
                 Next::Receive(max) => max,
                 Next::At(at) => return Some(at),
                 Next::Later => return None,
             };
+
             self.deliveries.receive_started(max);
             let subscription = Arc::clone(&self.subscription);
             self.receiving.push(Box::pin(async move {
@@ -247,6 +255,7 @@ impl<H: Handler> Driver<H> {
             }
         };
         self.outage.received(began);
+
         if deliveries.is_empty() {
             // A source that responds at once must not be polled in a busy loop.
             let earliest = began + self.settings.pause;
@@ -258,6 +267,7 @@ impl<H: Handler> Driver<H> {
         } else {
             self.empty_responses = 0;
         }
+
         self.deliveries
             .receive_ended(max, deliveries, began.elapsed());
     }

@@ -26,6 +26,7 @@ impl FailedGroups {
         if *verdict == Verdict::Success {
             self.0.clear();
         }
+
         let index = self.0.iter().position(|failure| failure.group == group);
         let earlier = index.and_then(|index| self.0.remove(index));
         let Verdict::Failure(message) = verdict else {

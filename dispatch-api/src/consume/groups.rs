@@ -80,6 +80,7 @@ impl Groups {
             busy.waiting.push_back(Waiting { delivery, receive });
             return Admitted::Waits;
         }
+
         if let Some(returning) = self.returning.get_mut(group) {
             let is_first = delivery.received().id() == returning.first.id();
             if receive <= returning.until && (!is_first || returning.pending_releases > 0) {
@@ -88,6 +89,7 @@ impl Groups {
             }
             self.returning.remove(group);
         }
+
         let waiting = VecDeque::new();
         self.busy
             .insert(group.to_owned(), Busy { receive, waiting });
@@ -111,12 +113,14 @@ impl Groups {
         let Some(Busy { receive, waiting }) = self.busy.get_mut(group) else {
             return Vec::new();
         };
+
         let redelivery_start = waiting.iter().position(|waiting| match self.are_locked {
             true => waiting.receive > *receive,
             false => waiting.delivery.received().id() == first.id(),
         });
         let behind = waiting.drain(..redelivery_start.unwrap_or(waiting.len()));
         let behind: Vec<_> = behind.map(|waiting| waiting.delivery).collect();
+
         if redelivery_start.is_none() && !self.are_locked {
             let returning = Returning {
                 first: first.clone(),

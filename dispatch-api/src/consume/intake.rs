@@ -66,6 +66,7 @@ impl Intake {
         // order. An ordered subscription then cannot have concurrent receives.
         let is_concurrent = !is_ordered || subscription.locks_groups();
         let max = subscription.max_receive().filter(|_| is_concurrent);
+
         Self {
             full: max.or(single).map(|max| max.min(concurrency)),
             is_ordered,

@@ -65,6 +65,7 @@ impl Observer for LogObserver {
                 "a settlement was not confirmed; the message may be redelivered"
             );
         }
+
         if received.is_dead_lettered_by(settlement)
             && result.is_ok()
             && let Some(count) = self.dead_lettered.due()
@@ -77,6 +78,7 @@ impl Observer for LogObserver {
                 "a message was dead-lettered after its last attempt"
             );
         }
+
         if !received.is_drop_logged() {
             log_drop(received, settlement, result);
         }
@@ -136,6 +138,7 @@ impl Observer for LogObserver {
                 "the handler acknowledges nothing; messages are using up their attempts",
             ),
         };
+
         if let Some(count) = log.due() {
             self.awaits_recovery.store(true, Ordering::Relaxed);
             tracing::warn!(count, "{problem}");

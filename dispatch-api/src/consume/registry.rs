@@ -235,10 +235,12 @@ impl SourceRegistry {
             kind: kind.to_owned(),
             known: self.plugins.keys().copied().collect(),
         })?;
+
         let mut problems = Problems::new();
         let mut options = options.clone();
         normalize(&mut options, &(plugin.schema)(), &mut problems);
         let plan = PlanOptions::extract(&mut options, &mut problems);
+
         match (plugin.build)(&options, services) {
             Ok(mut built) => {
                 built.plan.max_attempts = plan.max_attempts;

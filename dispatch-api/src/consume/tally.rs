@@ -29,7 +29,8 @@ impl Tally {
         }
     }
 
-    /// Whether a receive that began at this time could return every awaited redelivery.
+    /// Whether every awaited redelivery was already due when a receive started at `began`. If not,
+    /// an empty response does not show an empty queue: a message may still have been hidden.
     pub(super) fn were_all_due(&self, began: Instant) -> bool {
         began >= self.all_due_at
     }
@@ -48,6 +49,7 @@ impl Tally {
             }
         };
         *count += 1;
+
         let mut delay = redelivery_delay(done, now);
         if delay > MAX_AWAITED_DELAY + ROUNDING {
             report.postponed += 1;

@@ -248,6 +248,7 @@ impl<H: Handler> Task<H> {
             group: self.group.clone(),
             retry: None,
         };
+
         let is_batched = matches!(self.group, Some(Group::Batched(_)));
         let is_release = |it: &Settlement| {
             it.brings_it_back() || is_batched && received.is_dead_lettered_by(*it)
@@ -288,6 +289,7 @@ impl<H: Handler> Task<H> {
         if disposition != Disposition::Handled && !context.release_is_attempt {
             received = received.with_last_attempt(false);
         }
+
         let settling = async {
             let interrupted = async {
                 context.abandoned().await;
@@ -316,12 +318,14 @@ impl<H: Handler> Task<H> {
             )
         });
         let result = result.as_ref().copied();
+
         catch_recorder_panic(|| {
             if log_drop(&received, settlement, result) {
                 received.mark_drop_as_logged();
             }
         });
         catch_recorder_panic(|| context.observer.settled(&received, settlement, result));
+
         context.report(Event::Done(Done {
             group,
             received,

@@ -76,6 +76,7 @@ impl Buffer {
     pub(super) fn take(&mut self, max: NonZeroUsize, unlocked: &Arc<Notify>) -> Deliveries {
         self.prune();
         self.last_used = Some(Instant::now());
+
         // Remember each group that was found locked. Otherwise a concurrent settlement could unlock
         // a group in the middle of the scan, and a later message would overtake an earlier one.
         let mut locked = HashSet::new();
@@ -85,6 +86,7 @@ impl Buffer {
             }
             entry.group().is_none_or(|group| !locked.contains(group))
         };
+
         let taken = Vec::from_iter(self.entries.extract_if(.., is_ready).take(max.get()));
         taken
             .into_iter()
@@ -137,6 +139,7 @@ impl Buffer {
         let Some(group) = taken.group().filter(|_| self.locks_groups) else {
             return taken.delivery;
         };
+
         let mut lock = None;
         for entry in &mut self.entries {
             if entry.group() == Some(group) {
@@ -147,6 +150,7 @@ impl Buffer {
                 entry.predecessors.push(Arc::clone(&lock.fate));
             }
         }
+
         let delivery = taken.delivery;
         match lock {
             Some(lock) => Box::new(Predecessor { delivery, lock }),

@@ -14,7 +14,8 @@ use crate::consume::error::SourceError;
 ///
 /// `receive_once` makes one request to the broker. It returns whether the response was empty, and
 /// the usable deliveries. If all the messages in a response were corrupt or out of attempts,
-/// `receive_once` is called again, until `patience` has elapsed.
+/// `receive_once` is called again, until `patience` has elapsed since the first request. The result
+/// is then an empty list. `patience` only limits these repetitions, and never interrupts a request.
 ///
 /// If the caller has dropped the future when messages arrive, the task releases them immediately,
 /// instead of holding them until their leases expire. This function must be called within a Tokio

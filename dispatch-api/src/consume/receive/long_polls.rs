@@ -70,12 +70,14 @@ impl LongPolls {
             state.ends.extend(end);
             (state.wait, end)
         };
+
         let polled = request(wait).await;
         let mut state = self.state();
         if let Some(index) = state.ends.iter().position(|it| Some(*it) == end) {
             state.ends.swap_remove(index);
         }
         drop(state);
+
         let Polled::Messages(deliveries) = polled? else {
             return Ok(Polled::Empty);
         };

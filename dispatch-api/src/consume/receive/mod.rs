@@ -213,6 +213,7 @@ impl Poller {
                     }
                 }
             }
+
             tokio::select! {
                 biased;
                 () = call.poll_ended.notified() => {}

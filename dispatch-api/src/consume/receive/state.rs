@@ -222,6 +222,7 @@ impl<'a> Call<'a> {
         if state.is_closed {
             return Step::Return(Err(SourceError::subscription_closed()));
         }
+
         let has_ended = match self.poll.and_then(|id| state.polls.get_key_value(&id)) {
             Some((_, PollState::Stopped)) => return Step::Return(Err(receive_stopped())),
             Some((&id, PollState::Ended { .. })) => {
@@ -231,6 +232,7 @@ impl<'a> Call<'a> {
             }
             _ => false,
         };
+
         let deliveries = state.buffer.take(self.max, &self.shared.changed);
         if !deliveries.is_empty() {
             return Step::Return(Ok(deliveries));
@@ -238,6 +240,7 @@ impl<'a> Call<'a> {
         if let Some(error) = state.unreported.take() {
             return Step::Return(Err(error));
         }
+
         match self.poll {
             Some(_) if has_ended => Step::Return(Ok(Vec::new())),
             Some(_) => Step::Wait,
@@ -254,6 +257,7 @@ impl<'a> Call<'a> {
         let awaited = PollState::Awaited(Handle::current().id(), Arc::clone(&self.poll_ended));
         state.polls.insert(id, awaited);
         self.poll = Some(id);
+
         match abandoned {
             Some(_) => Step::Wait,
             None => Step::Start(OpenPoll {
@@ -309,6 +313,7 @@ impl Drop for OpenPoll {
             (_, Some(result)) => state.store(result),
             (_, None) => {}
         }
+
         drop(state);
         self.shared.changed.notify_waiters();
     }

@@ -38,6 +38,7 @@ pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
             let expiries = [reservation, state.buffer.expiry()];
             (unclaimed, expiries.into_iter().flatten().min())
         };
+
         release(unclaimed, limit).await;
         tokio::select! {
             biased;
@@ -46,6 +47,7 @@ pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
             Some(()) = OptionFuture::from(expiry.map(sleep_until)) => {}
         }
     }
+
     // Wait for the open polls to end first, because they would receive the released messages again.
     shared
         .wait_until(|state| state.abandoned_poll().is_none())
