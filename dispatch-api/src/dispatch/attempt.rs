@@ -139,6 +139,7 @@ impl Attempt {
             .ticket(&self.sink, &envelope, &first_ctx);
         let (mut first_ctx, mut place) = (Some(first_ctx), None);
         let mut has_overflowed = false;
+
         // If the sink rejects the inline message as too large, a second pass sends a claim-check
         // reference instead. There is no third pass.
         loop {
@@ -157,6 +158,7 @@ impl Attempt {
                 prepared = prepared => prepared,
                 () = self.environment.interrupted() => None,
             };
+
             let ctx = match prepared.filter(|_| !self.is_withdrawn()) {
                 Some(Ok(ctx)) => ctx,
                 Some(Err(error)) => {
@@ -165,6 +167,7 @@ impl Attempt {
                 }
                 None => return Attempted::NotSent,
             };
+
             let mut overflow = match services.claim_check() {
                 Some(_) => Overflow::new(&*self.sink, &envelope, &ctx),
                 None => Overflow::default(),
@@ -198,6 +201,7 @@ impl Attempt {
         let ctx = ctx
             .with_deadline(called + limit)
             .with_departure(departure.clone());
+
         let delivering = contained(async {
             let mut delivering = pin!(in_place(place, self.sink.deliver(envelope, &ctx)));
             poll_fn(|cx| {
@@ -214,6 +218,7 @@ impl Attempt {
             })
             .await
         });
+
         // The future is pinned here so that an interrupted delivery stays in the sink's queue until
         // the gate is closed. Otherwise a later delivery could overtake it.
         tokio::pin!(delivering);
@@ -223,6 +228,7 @@ impl Attempt {
             () = expired(&departure, limit) => Some(Err(timed_out(Outcome::Unknown))),
             () = self.environment.interrupted() => None,
         };
+
         // A process that was suspended past its lease sees errors that are not the sink's fault.
         // Treat an error after the lease has expired as an interruption.
         let result = result.filter(|result| result.is_ok() || !self.environment.is_lease_over());
@@ -252,12 +258,14 @@ impl Attempt {
                 batches: None,
             },
         };
+
         if let Some(Err(error)) = &result
             && let ErrorClass::RetryAfter(delay) = error.class()
             && is_deferral(error.code())
         {
             return Attempted::QueueFull(delay);
         }
+
         match result {
             None | Some(Err(_)) if stage == Stage::Queued && self.is_withdrawn() => {
                 Attempted::NotSent
@@ -307,6 +315,7 @@ impl Attempt {
         let Some(store) = services.claim_check() else {
             return Ok(ctx);
         };
+
         let storing = async {
             if has_overflowed {
                 return Ok(ctx.with_required_claim(store.check_in(envelope).await?));

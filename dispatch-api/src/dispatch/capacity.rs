@@ -120,6 +120,7 @@ impl Capacity {
             deliveries: MAX_TENANT_DELIVERIES,
             bytes: self.max.bytes / TENANT_BYTES_DIVISOR,
         };
+
         self.is_scarce()
             || self.sinks.iter().any(|(name, sink)| {
                 // As in `left_at`, a sink's own deliveries count twice.
@@ -149,6 +150,7 @@ impl Capacity {
             let left = PREFETCH.saturating_sub(held.deliveries);
             room.deliveries = room.deliveries.min(left);
         }
+
         let is_closed = self
             .windows
             .get(sink)
@@ -198,6 +200,7 @@ impl Capacity {
         {
             return 0;
         }
+
         let held = held.map_or(0, |held| held.deliveries);
         let (at_sink, own) = (
             self.left_at(sink),
@@ -207,6 +210,7 @@ impl Capacity {
         if !self.is_routed(sink) {
             return at_sink.min(own);
         }
+
         let window = self.window(sink, tenant);
         let restricted = self.restricted_room(sink, tenant);
         at_sink

@@ -127,7 +127,10 @@ impl<O: Outbox> Dispatcher<O> {
     }
 
     /// Ends the delay of the breakers that block this tenant at this sink, so that a probe is sent
-    /// now. At a shared sink, `""` stands for all tenants.
+    /// now.
+    ///
+    /// If the tenants share the sink, an empty `tenant` (`""`) selects the sink's own breaker and
+    /// the breakers of all its tenants. A sink with one instance per tenant has no such wildcard.
     pub fn probe(&self, sink: impl Into<Arc<str>>, tenant: impl Into<String>) {
         self.retry_at(sink, tenant, Some(Instant::now()));
     }
@@ -187,6 +190,7 @@ impl<O: Outbox> Dispatcher<O> {
                 "the routes have been drained; nothing is delivered until they are swapped"
             );
         }
+
         let outbox = Arc::downgrade(&self.outbox);
         let leased_until: Lease = Arc::new(move || outbox.upgrade()?.leased_until());
         self.services.set_lease(Arc::clone(&leased_until));
@@ -196,8 +200,10 @@ impl<O: Outbox> Dispatcher<O> {
             stop: stop.clone(),
             leased_until,
         };
+
         let mut driver = Driver::new(&*self.outbox, &self.routes, &self.controls, environment);
         driver.deliver().await;
+
         let draining = async {
             tokio::select! {
                 biased;

@@ -107,6 +107,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             next_report: Instant::now(),
             outbox_errors: RateLimitedLog::new(),
         };
+
         driver.claim.run = Some(Run::new());
         telemetry::start();
         driver.load_routes();
@@ -127,6 +128,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             if self.is_stopping() {
                 return;
             }
+
             let is_drained = self.routes.is_drained();
             let mut retry_at = None;
             if !is_drained && let Err(error) = self.claim().await {
@@ -137,6 +139,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 backoff = OUTBOX_BACKOFF;
             }
             self.publish_breakers();
+
             let settle_at = self.settlement_delay();
             if self.needs_round || (self.executor.has_unsettled_deliveries() && settle_at.is_none())
             {
@@ -145,6 +148,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 self.serve_until(tokio::task::yield_now()).await;
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = stop.requested() => {}
@@ -185,6 +189,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
     async fn claim(&mut self) -> Result<(), OutboxError> {
         self.observe();
         self.prepare_claim();
+
+        // Move the claim out, because `serve_until` borrows `self` while the outbox fills it.
         let mut claim = std::mem::take(&mut self.claim);
         claim.settlement_interval = Duration::ZERO;
         let paused_before = std::mem::take(&mut claim.paused);
@@ -202,6 +208,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 .scheduler
                 .recall(sink.as_ref(), tenant.as_deref());
         }
+
+        // The routes may have been swapped while the outbox was claiming.
         let is_current = Arc::ptr_eq(&self.snapshot, &self.claimed_with);
         for due in claim.take_due() {
             let sink = Arc::clone(&due.sink);
@@ -214,6 +222,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 claim.assume_ordered(&sink);
             }
         }
+
         // If other dispatchers share the outbox, a backlog moves only after `route_patience`. That
         // can take minutes, which is too long to hold back a new sink, so the handover is
         // cancelled.
@@ -223,6 +232,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
         self.needs_round |= is_current && self.handover.claimed(&claim.capacity, result.is_err());
         self.needs_round |= claim.capacity.end_claim();
+
         telemetry::in_flight(claim.capacity.in_flight());
         self.claim = claim;
         self.start_attempts();
@@ -252,6 +262,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             }
             *claimed_with = Arc::clone(snapshot);
         }
+
         let scheduler = &mut self.executor.scheduler;
         let mut windows = scheduler.windows(claim.capacity.is_scarce(), Instant::now());
         if !claim.moves_backlogs {
@@ -268,6 +279,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                     .map(|sink| (Arc::clone(sink), Windows::uniform(0))),
             );
         }
+
         let is_paused = *self.paused.borrow();
         claim
             .capacity
@@ -280,12 +292,15 @@ impl<'a, O: Outbox> Driver<'a, O> {
         if ended.is_empty() {
             return;
         }
+
         for ended in &ended {
             self.executor.moves.ended(ended, &self.snapshot);
         }
         self.publish_breakers();
+
         let is_stored = self.store(&ended).await;
         self.settled_at = Instant::now();
+
         for Ended {
             delivery,
             end,
@@ -357,6 +372,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             .into_iter()
             .chain(lease_check)
             .min();
+
         loop {
             let is_report_stale = self.executor.scheduler.has_changed();
             if is_report_stale && self.next_report <= Instant::now() {
@@ -376,6 +392,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             }
             break;
         }
+
         self.needs_round = true;
         self.executor.scheduler.fire_timers(Instant::now());
         self.observe();
@@ -415,14 +432,17 @@ impl<'a, O: Outbox> Driver<'a, O> {
             // Keep the old routes: their sinks are draining, and may send what they have queued.
             return;
         }
+
         let (old, new, now) = (&self.snapshot, self.routes.snapshot(), Instant::now());
         if new.reloads != old.reloads {
             self.executor.scheduler.probe_failing(now);
         }
+
         let mut changed = Vec::from_iter(new.changed_sinks(old));
         // The number of metric labels is limited. Sort the shared sinks first, so that they get
         // labels before the tenants' own sinks do.
         changed.sort_by_key(|sink| new.owner(sink).is_some());
+
         let scheduler = &mut self.executor.scheduler;
         let removed = changed.iter().filter(|name| !new.has_sink(name));
         let old_names: HashMap<_, _> = removed
@@ -438,6 +458,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             }
         }
         removed.for_each(|name| scheduler.replaced(name, true, now));
+
         for name in &changed {
             let Some(sink) = new.profile(name) else {
                 self.executor.moves.sink_removed(name, old);
@@ -454,6 +475,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 );
             }
         }
+
         self.snapshot = new;
         self.needs_round = true;
     }
@@ -464,6 +486,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             requests.append(pending);
             false
         });
+
         for RetryAt {
             sink,
             tenant,

@@ -118,6 +118,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 return None;
             }
         };
+
         let (options, guarantees) = (sink.options(), sink.guarantees());
         let key_of = || Arc::<str>::from(options.key_of(&delivery.envelope));
         let ordering_key = options.ordering_key.is_some().then(key_of);
@@ -128,6 +129,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             Ordering::PerKey => Sequence::Pipelined(key()),
             Ordering::PerKeyWhenAwaited => Sequence::Serial(key()),
         };
+
         let tenant = Arc::from(delivery.envelope.tenant_id().unwrap_or_default());
         let destination = DestinationId::of(snapshot, &delivery.sink, &tenant);
         let job = Job {
@@ -139,6 +141,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 ordering_key,
             },
         };
+
         let limits = self.limits(&sink, &guarantees);
         self.scheduler
             .push(destination, limits, job, Instant::now());
@@ -190,6 +193,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 .or(guarantees.default_concurrency)
                 .map(fixed),
         };
+
         let concurrency = match (sink.concurrency_limit(), stated) {
             (ConcurrencyLimit::HostLimited, Some(stated)) => stated,
             (ConcurrencyLimit::HostLimited, None) if services.adaptive_concurrency() => {
@@ -199,6 +203,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             (ConcurrencyLimit::SelfLimited, Some(stated)) if !guarantees.batches => stated,
             (ConcurrencyLimit::SelfLimited, _) => Concurrency::Unlimited,
         };
+
         Limits {
             concurrency,
             rate: options.rate_limit,
@@ -228,6 +233,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 self.release(*delivery);
                 continue;
             };
+
             let turn = self.join_pipeline(&permit);
             let attempt = Attempt {
                 environment: Arc::clone(&self.environment),
@@ -328,6 +334,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
         } = finished;
         self.leave_pipeline(&permit);
         let (mut delivery, now) = (*delivery, Instant::now());
+
         if matches!(attempted, Attempted::Answered(..))
             && self.environment.stop.deadline().is_some()
         {
@@ -338,6 +345,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
         {
             self.scheduler.record_batch(&permit, batches, now);
         }
+
         let mut took = Duration::ZERO;
         let (verdict, end) = match attempted {
             Attempted::NotSent => (Verdict::Released, End::NotTried),
@@ -368,6 +376,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 (Verdict::Released, End::Retry(Duration::ZERO, error))
             }
         };
+
         self.scheduler.finish(permit, verdict, now);
         self.ended.push(Ended {
             took,
@@ -387,6 +396,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
         self.routes
             .meters()
             .attempted(&delivery.sink, delivery.envelope.tenant_id(), Some(&error));
+
         let is_strict = matches!(permit.sequence, Sequence::Strict);
         let failure = self.policy.failed(&mut delivery, request, error, is_strict);
         let end = if self.routes.has_replaced(sink, delivery.address()) {
@@ -408,6 +418,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             let opened = self.scheduler.finish(permit, failure.verdict, now);
             failure.end(is_ordered, opened)
         };
+
         self.log.failed(&delivery, &end);
         let took = request.map_or(Duration::ZERO, |request| now - request.departed);
         self.ended.push(Ended {

@@ -66,6 +66,7 @@ impl Handover {
         if self.sinks.is_empty() || (1..MAX_FAILED_CLAIMS).contains(&self.failed_claims) {
             return false;
         }
+
         let mut moving = HashSet::new();
         for sink in capacity.unrouted_sinks().filter(|sink| *sink != UNROUTED) {
             if capacity.left_at(sink) == 0 {
@@ -74,6 +75,7 @@ impl Handover {
             }
             moving.extend(capacity.tenants_at(sink).cloned());
         }
+
         if moving.is_empty() {
             self.sinks.clear();
         }

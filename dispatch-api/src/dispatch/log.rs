@@ -14,8 +14,7 @@ const MAX_KINDS: usize = 1_024;
 /// Logs each kind of failure of a sink at once, and then at most once a minute.
 #[derive(Default)]
 pub(super) struct FailureLog {
-    /// The rate limit of each kind of event. The key is the sink, the error code and the action
-    /// that follows, such as `retrying`.
+    /// The rate limit of each kind of event. The key is the `sink`, `code` and `then` of `due`.
     kinds: HashMap<(Arc<str>, String, &'static str), RateLimitedLog>,
     /// Limits how often `kinds` is cleared when it is full.
     resets: RateLimitedLog,
@@ -30,6 +29,7 @@ impl FailureLog {
             End::Moved(_, error) => (error, None, "moved to its successors"),
             End::Delivered(_) | End::NotTried => return,
         };
+
         let (sink, tenant) = (&delivery.sink, delivery.envelope.tenant_id());
         let hook = delivery.envelope.id();
         let text = || {
@@ -37,6 +37,7 @@ impl FailureLog {
             let causes = causes.map_or_else(String::new, |causes| format!(": {causes}"));
             shown(&format!("{}{causes}", error.text()), 1_000)
         };
+
         if let Some(count) = self.due(sink, error.code(), then) {
             let pause_ms = pause.map(|pause| pause.as_millis() as u64);
             let class = error.class().as_str();
@@ -73,6 +74,14 @@ impl FailureLog {
     }
 
     /// Counts an event. If a log line is due, returns the number of such events since the last one.
+    ///
+    /// `code` and `then` distinguish the kinds of event at one sink:
+    ///
+    /// | Event | `code` | `then` |
+    /// |---|---|---|
+    /// | Failed delivery | The error code | The next action, such as `retrying` |
+    /// | Breaker change | `"sink"` or `"tenant"` | The log message |
+    /// | Move to an ordered sink | The previous sink's name | The log message |
     fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
         let kind = (Arc::clone(sink), code.to_owned(), then);
         if self.kinds.len() >= MAX_KINDS && !self.kinds.contains_key(&kind) {

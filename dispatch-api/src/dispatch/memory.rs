@@ -110,6 +110,7 @@ impl StrictKeys {
         if self.heads.contains_key(&id) {
             return Some(due);
         }
+
         let key = StrictKey {
             sink: Arc::clone(&due.sink),
             tenant: due.envelope.tenant_id().map(str::to_owned),
@@ -119,6 +120,7 @@ impl StrictKeys {
             blocked.insert(due.key.1, due);
             return None;
         }
+
         self.blocked.insert(key.clone(), BTreeMap::new());
         self.heads.insert(id, key);
         Some(due)
@@ -228,6 +230,7 @@ impl State {
         if self.claimed.remove(&id).is_none() {
             return;
         }
+
         match &ended.end {
             End::NotTried => return self.insert(delivery.clone()),
             End::Retry(Duration::ZERO, _) => return self.insert(delivery.clone()),
@@ -256,9 +259,11 @@ impl State {
                 }
             }
         }
+
         if let Some(next) = self.strict.advance(delivery) {
             self.insert(next);
         }
+
         let id = delivery.envelope.id();
         if let Some((_, left)) = self.hooks.get_mut(&id) {
             *left -= 1;
@@ -275,6 +280,7 @@ impl Outbox for MemoryOutbox {
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
         let outbox = Arc::downgrade(&self.shared);
         let run = claim.run.as_mut().map(|run| run.release_on_drop(outbox));
+
         let mut state = self.shared.state();
         let now = Instant::now();
         state.seen = Some(now);
@@ -285,6 +291,7 @@ impl Outbox for MemoryOutbox {
             handed_out,
             ..
         } = &mut *state;
+
         let mut queues: Vec<_> = queues.iter_mut().collect();
         queues.sort_by_cached_key(|(_, queue)| (queue.turn, queue.first()));
         // Serve the queues round-robin, until none has a due delivery that fits.
@@ -294,6 +301,7 @@ impl Outbox for MemoryOutbox {
                 if !is_due || claim.left(sink, tenant.as_deref()) == 0 {
                     return false;
                 }
+
                 let place = match claim.wants_newest(sink, tenant.as_deref()) {
                     true => queue.newest(now).or(queue.first()),
                     false => queue.first(),
@@ -304,6 +312,7 @@ impl Outbox for MemoryOutbox {
                 let Some(due) = strict.admit(due, claim) else {
                     return true;
                 };
+
                 *handed_out += 1;
                 queue.turn = *handed_out;
                 let delivery = due.clone();
@@ -312,6 +321,7 @@ impl Outbox for MemoryOutbox {
                 true
             });
         }
+
         state.queues.retain(|_, queue| !queue.waiting.is_empty());
         Ok(())
     }
@@ -338,6 +348,7 @@ impl Outbox for MemoryOutbox {
             let next = queues.filter_map(|queue| queue.waiting.range(unseen).next());
             next.map(|(place, _)| place.0).min()
         };
+
         let pushed = self.shared.pushed.notified();
         match next {
             // The result is ignored, because a delivery may be due after either the timeout or a

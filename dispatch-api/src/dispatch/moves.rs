@@ -47,6 +47,7 @@ impl Moves {
         if delivery.identity.is_some() || matches!(end, End::Retry(..) | End::NotTried) {
             return;
         }
+
         let had_moved = self.pending.remove(&key(delivery));
         let End::Moved(successors, _) = end else {
             return;
@@ -54,6 +55,7 @@ impl Moves {
         if *delivery.sink == *UNROUTED {
             return;
         }
+
         let from = match routes.named(&delivery.sink) {
             Some(sink) => sink.destination.as_ref(),
             None => self.removed.get(&delivery.sink),
@@ -73,6 +75,7 @@ impl Moves {
                     .insert((delivery.envelope.id(), Arc::clone(sink)));
             }
         }
+
         while self.pending.len() > MAX_MOVES {
             self.pending.pop_first();
         }

@@ -145,6 +145,7 @@ impl Policy {
         // and stops further dead letters.
         let is_final_config = is_config && !error.has_grace_period();
         let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
+
         let first_attempt = Instant::now()
             .checked_sub(tried_for)
             .unwrap_or(self.started);
@@ -159,6 +160,7 @@ impl Policy {
             min_delay,
             jitter: services.draw(),
         };
+
         let verdict = match (request, class) {
             (Some(request), ErrorClass::RetryAfter(delay)) => Verdict::Throttled(
                 evidence(request, delay.min(MIN_DELAY)),
@@ -170,6 +172,7 @@ impl Policy {
             (Some(request), ErrorClass::Transient) => Verdict::Failed(evidence(request, MIN_DELAY)),
             _ => Verdict::HookFailed { took },
         };
+
         let grace = self.grace(&mut delivery.tries, &error);
         Failure {
             verdict,
@@ -187,12 +190,14 @@ impl Policy {
         let Environment {
             services, settings, ..
         } = &*self.environment;
+
         let age = services
             .unix_ms()
             .cast_signed()
             .saturating_sub(envelope.received_at());
         let is_young = age < settings.route_patience.as_millis() as i64;
         let is_unrouted = **sink == *UNROUTED;
+
         let routes = self.routes.snapshot();
         let reroute = match delivery.is_directed {
             true => routes.reroute_directed(delivery.address()),
@@ -218,6 +223,7 @@ impl Policy {
             Reroute::Replace(sinks) => End::Moved(sinks, route_removed(sink)),
             Reroute::Filtered => End::Delivered(Receipt::new()),
         };
+
         if is_unrouted {
             delivery.envelope = routes.annotate(delivery.envelope);
         }
@@ -245,6 +251,7 @@ impl Failure {
         let Some(mut backoff) = self.backoff else {
             return End::Dead(self.error);
         };
+
         if opened == Some(Opened::Own) {
             backoff = backoff.min(self.probe_backoff);
         }
@@ -252,6 +259,7 @@ impl Failure {
             // The hook keeps its position; the scheduler delays its lane instead.
             return End::Retry(Duration::ZERO, self.error);
         }
+
         // Behind an open breaker, hooks wait for an operator to fix the configuration.
         match self.grace.filter(|_| opened.is_none()) {
             None => End::Retry(backoff, self.error),

@@ -156,6 +156,7 @@ impl Breaker {
             return;
         }
         self.failures.push(evidence);
+
         let since = self.opened_at().unwrap_or(now);
         let outage = now - since;
         // A run of poison hooks looks like an outage, and one probe per delay would not pass it.
@@ -167,6 +168,7 @@ impl Breaker {
             return;
         }
         self.failures.clear();
+
         // Just after a success has closed the breaker, more poison hooks are likelier than a new
         // outage, so probe through them without a delay.
         let is_relapse = members == Members::Hooks
@@ -182,6 +184,7 @@ impl Breaker {
                 0,
             ),
         };
+
         self.open = Some(Open {
             since,
             until: now + delay,
@@ -202,6 +205,7 @@ impl Breaker {
             failing_since,
             ..
         } = *evidence;
+
         let is_same_request = |known: &Evidence| is_batch && known.departed == departed;
         let mut known = self.failures.iter();
         match self.open {

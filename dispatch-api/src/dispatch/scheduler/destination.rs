@@ -195,6 +195,7 @@ impl<T> Destination<T> {
         } else {
             self.start_in_turn(id, now)
         };
+
         let limit = match started {
             Ok(started) => return Some(started),
             Err(limit) => limit.filter(|_| self.has_waiting_lane()),
@@ -244,11 +245,13 @@ impl<T> Destination<T> {
                     limit = limit.or(is_waiting.then_some(Limit::Concurrency));
                     continue;
                 }
+
                 if class == Class::Hanging
                     && let Some(started) = self.start_out_of_turn(id, now)
                 {
                     return Ok(started);
                 }
+
                 let mut last = None;
                 while let Some((turn, tenant)) = self.slots.next(class, last) {
                     last = Some(turn);
@@ -324,11 +327,13 @@ impl<T> Destination<T> {
         let is_working = lane.health.is_working();
         let (Ready { job, end }, lane_admission) = lane.start(now)?;
         let gate = lane.gate.clone();
+
         lane.turn = None;
         lane.last_turn = Some(turn);
         self.slots.started(turn);
         self.limiter.take_token(now);
         self.update_turn(tenant, now);
+
         Some(Started {
             payload: job.payload,
             gate,
@@ -390,6 +395,7 @@ impl<T> Destination<T> {
                 lane.record_latency(now - departed);
                 lane.succeeded(permit.end, departed, now);
                 self.outage.succeeded(&permit.tenant, departed, now);
+
                 let best = self.yardstick.best_latency;
                 self.yardstick.best_latency = best.into_iter().chain(lane.latency).min();
                 let is_slow = self.yardstick.is_slow(lane, now);
@@ -399,11 +405,13 @@ impl<T> Destination<T> {
                 if !lane.has_hung(now) {
                     self.yardstick.clean_success = Some(now);
                 }
+
                 if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
                     && self.yardstick.is_representative(is_slow, departed)
                 {
                     adaptive.succeeded(sample, now);
                 }
+
                 let was_best_slow = best > Some(self.yardstick.overdue());
                 if is_slow || (was_best_slow && self.yardstick.has_several_lanes) {
                     self.set_has_slow_lane(true);
@@ -460,6 +468,7 @@ impl<T> Destination<T> {
         let Some(lane) = self.lanes.get_mut(&permit.tenant) else {
             return;
         };
+
         let took = now - evidence.departed;
         lane.record_latency(took);
         let is_timeout = took > self.yardstick.ceiling;
@@ -473,12 +482,14 @@ impl<T> Destination<T> {
             is_conclusive: is_throttle || lane.breaker.is_open(),
         };
         lane.health = lane.health.after(event, now);
+
         if is_timeout || (is_late && took > SLOW_TO_CLAIM) {
             lane.hung(permit.end, evidence.departed);
         }
         if lane.health.is_hanging() && lane.queued() > 1 {
             lane.rewind(released);
         }
+
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
             && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
         {
@@ -550,10 +561,12 @@ impl<T> Destination<T> {
         if id.tenant.is_none() {
             windows.default = Window::of(prefetch);
         }
+
         self.active.retain(|tenant| {
             let Some(lane) = self.lanes.get_mut(tenant) else {
                 return false;
             };
+
             let class = self.yardstick.class(lane, now);
             let is_slow = lane.has_hung(now) || lane.cost(now) > SLOW_TO_CLAIM;
             let mut window = Window {
@@ -569,6 +582,7 @@ impl<T> Destination<T> {
             if !lane.is_active(now) {
                 window.size = window.size.min(windows.default.size);
             }
+
             let is_listed = window != windows.default;
             if is_listed {
                 windows.tenants.insert(Arc::clone(tenant), window);
@@ -577,6 +591,7 @@ impl<T> Destination<T> {
             let is_wide = prefetch > PREFETCH && lane.is_active(now);
             is_listed || is_wide || !lane.health.is_working() || !lane.is_at_rest(now)
         });
+
         if is_open {
             self.narrow_to_probes(windows, now);
         }
@@ -598,6 +613,7 @@ impl<T> Destination<T> {
         let failing_at = self.outage.breaker.failing_at();
         let has_recent_failure = failing_at.is_some_and(|at| now < at + FAILURE_MEMORY);
         let is_down = has_recent_failure && self.outage.breaker.is_open();
+
         self.lanes.retain(|_, lane| {
             if !lane.is_idle() {
                 lane.occupied_at = now;
@@ -610,12 +626,14 @@ impl<T> Destination<T> {
             !lane.is_expired(is_slow, now)
                 || (!lane.health.is_working() && (is_down || are_claims_scarce))
         });
+
         let healthy = self.lanes.values().filter(|lane| lane.health.is_working());
         let best_latency = healthy.filter_map(|lane| lane.latency).min();
         self.yardstick.best_latency = best_latency.or(self.yardstick.best_latency);
         self.yardstick.has_several_lanes = self.lanes.len() > 1;
         let is_slow = |lane| self.yardstick.is_slow(lane, now);
         self.set_has_slow_lane(self.lanes.values().any(is_slow));
+
         !self.lanes.is_empty() || has_recent_failure || now < self.limiter.bucket_full_at
     }
 }

@@ -165,11 +165,13 @@ impl<T> Lane<T> {
         if self.is_rewinding {
             return released.push(job.payload);
         }
+
         self.order = match job.sequence {
             Sequence::Unordered => Order::None,
             Sequence::Strict => Order::Outbox,
             Sequence::Pipelined(_) | Sequence::Serial(_) => Order::Scheduler,
         };
+
         let end = self.claimed_from;
         let ready = Ready { job, end };
         if let Sequence::Serial(key) = &ready.job.sequence {
@@ -184,6 +186,7 @@ impl<T> Lane<T> {
     /// Starts the next job, if the lane's breaker admits one.
     pub(super) fn start(&mut self, now: Instant) -> Option<(Ready<T>, Admission)> {
         self.breaker.admit(false, now)?;
+
         let mut index = 0;
         if self.breaker.is_open() {
             // A probe prefers a hook that has not failed, but cannot skip within a pipeline.
@@ -192,9 +195,11 @@ impl<T> Lane<T> {
             };
             index = self.ready.iter().position(is_next).unwrap_or(0);
         }
+
         let is_retry = self.ready.get(index)?.job.is_retry;
         let admission = self.breaker.admit(is_retry, now)?;
         let ready = self.ready.remove(index)?;
+
         self.breaker.set_running(admission, true);
         self.running.push_back(now);
         self.started_since_claim += 1;
@@ -308,6 +313,7 @@ impl<T> Lane<T> {
         if self.is_rewinding || self.blocked_until(now).is_some() {
             return 0;
         }
+
         let is_open = self.breaker.is_open();
         if is_open && self.order == Order::None {
             // A retry must not keep out a hook that has not failed.

@@ -297,17 +297,20 @@ impl<T> Scheduler<T> {
         self.has_changed = true;
         let id = &permit.destination;
         let destination = self.destinations.get_mut(id)?;
+
         let was_open = destination.is_open_for(&permit.tenant);
         let health = destination.lane(&permit.tenant, now).health;
         destination.finish(&permit, verdict, now, &mut self.released);
         let is_open = destination.is_open_for(&permit.tenant);
         self.have_breakers_changed |= was_open || is_open;
+
         let lane = destination.lane(&permit.tenant, now);
         self.timers
             .extend(lane.blocked_until(now).map(|until| (until, id.clone())));
         let is_template_open =
             id.tenant.is_some() && self.update_template_breaker(&id.sink, verdict, health, now);
         self.runnable.insert(permit.destination);
+
         match is_open {
             true => Some(Opened::Own),
             false => is_template_open.then_some(Opened::Template),
@@ -339,6 +342,7 @@ impl<T> Scheduler<T> {
         let Some(breaker) = template.map(|template| &mut template.outage.breaker) else {
             return false;
         };
+
         let was_open = breaker.is_open();
         match verdict {
             Verdict::Succeeded { departed } => breaker.succeeded(departed, now),
@@ -349,6 +353,7 @@ impl<T> Scheduler<T> {
             }
             _ => {}
         }
+
         self.have_breakers_changed |= was_open || breaker.is_open();
         breaker.is_open()
     }
@@ -396,6 +401,7 @@ impl<T> Scheduler<T> {
             self.swept_at = now;
             self.have_breakers_changed = true;
         }
+
         let mut sinks = HashMap::new();
         self.active.retain(|id| {
             let windows = sinks
@@ -469,6 +475,7 @@ impl<T> Scheduler<T> {
             if earlier.is_some_and(|earlier| !earlier.lanes.values().all(Lane::is_idle)) {
                 continue;
             }
+
             let delays = copy
                 .lanes
                 .values()
@@ -507,12 +514,14 @@ impl<T> Scheduler<T> {
             .entry(id.clone())
             .or_insert_with(|| Destination::new(now));
         (self.have_breakers_changed, self.has_changed) = (true, true);
+
         let is_whole_sink = tenant.is_empty() && id.tenant.is_none();
         let tenant = if **tenant == *NO_TENANT {
             &Arc::from("")
         } else {
             tenant
         };
+
         match at {
             Some(until) if now < until => {
                 if is_whole_sink {
@@ -543,6 +552,7 @@ impl<T> Scheduler<T> {
                 }
             }
         }
+
         self.active.insert(id.clone());
         self.runnable.insert(id);
     }

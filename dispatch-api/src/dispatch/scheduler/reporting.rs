@@ -16,6 +16,7 @@ impl<T> Scheduler<T> {
         if !std::mem::take(&mut self.have_breakers_changed) {
             return None;
         }
+
         let mut open = Vec::new();
         for (id, destination) in self
             .active
@@ -72,12 +73,14 @@ impl<T> Destination<T> {
         sink.concurrency = sink.concurrency.max(limiter.concurrency());
         sink.is_adaptive |= limiter.is_adaptive();
         sink.limited_by = sink.limited_by.or(limiter.limited_by(now));
+
         if limiter.limits.rate.is_some_and(|rate| rate.is_shared) {
             sink.shared_rates.push(RateUse {
                 tenant: id.tenant.clone(),
                 until: limiter.bucket_full_at,
             });
         }
+
         for (tenant, lane) in &self.lanes {
             match lane.health.failures() {
                 None => sink.worked_at = sink.worked_at.max(lane.breaker.last_success()),
@@ -105,6 +108,7 @@ impl<T> Lane<T> {
             _ if open_until.is_some() || unavailable_for >= Some(DOWN_AFTER) => LaneState::Down,
             _ => LaneState::Failing,
         };
+
         Some(LaneReport {
             tenant: Arc::clone(tenant),
             state,

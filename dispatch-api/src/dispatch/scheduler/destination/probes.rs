@@ -58,6 +58,7 @@ impl<T> Destination<T> {
             let interval = self.limiter.limits.timeout / (2 * slots as u32);
             self.outage.next_fresh_probe = now + interval.min(FRESH_INTERVAL);
         }
+
         let mut admission = self.outage.breaker.admit(true, now);
         admission = admission.filter(|_| has_slot && started.is_none());
         for ((is_ordinary, _), tenant) in suspects {
@@ -80,6 +81,7 @@ impl<T> Destination<T> {
             *windows = Windows::uniform(0);
             return;
         }
+
         let free = self.probe_slots().saturating_sub(self.slots.running());
         let waiting = self.slots.waiting().filter_map(|name| self.lanes.get(name));
         let queued = waiting.filter(|lane| lane.has_ready()).count();
@@ -94,6 +96,7 @@ impl<T> Destination<T> {
             probe: Some(Probe::Fresh),
             ..Window::of(1)
         };
+
         for (tenant, lane) in &self.lanes {
             let own = windows.tenants.get(tenant).copied();
             let is_suspect = lane.is_suspect(now);
@@ -106,6 +109,7 @@ impl<T> Destination<T> {
                 true => Some(Probe::Suspect),
                 false => Some(Probe::Fresh),
             };
+
             let window = Window {
                 size: own.map_or(1, |own| own.size).min(usize::from(may_probe)),
                 probe,
