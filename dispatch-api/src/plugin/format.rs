@@ -50,11 +50,13 @@ impl<T: DeserializeOwned + Default + JsonSchema> WithFormat<T> {
             .filter_map(|key| options.as_object_mut()?.remove_entry(key?))
             .filter(|(_, value)| !value.is_null())
             .collect();
+
         let Extended::<T, HAS_ATTRIBUTES>(options) = read_options(&options, problems);
         let shared: SharedOptions = read_options(&shared.into(), problems);
         for name in shared.attributes.keys() {
             problems.ok_at(format!("{ATTRIBUTES}.{name}"), check_attribute_name(name));
         }
+
         Self {
             options,
             format: shared.format.unwrap_or_default(),
@@ -102,6 +104,7 @@ impl<T: JsonSchema, const HAS_ATTRIBUTES: bool> JsonSchema for Extended<T, HAS_A
         let mut schema = T::json_schema(generator);
         let properties = schema.ensure_object().entry("properties");
         let properties = properties.or_insert(Value::Null);
+
         properties[FORMAT] = json!({
             "description": "The message body: `message` is a JSON object with the hook and its \
                 metadata, and `raw` is the hook's own body. Raw messages never use the claim \
@@ -110,6 +113,7 @@ impl<T: JsonSchema, const HAS_ATTRIBUTES: bool> JsonSchema for Extended<T, HAS_A
             "enum": ["message", "raw", null],
             "default": null,
         });
+
         if HAS_ATTRIBUTES {
             properties[ATTRIBUTES] = json!({
                 "description": "Attributes or headers to add to every message, such as \

@@ -60,6 +60,7 @@ impl<T: Clone + Send + 'static> PerRuntime<T> {
         if let Some(entry) = entries.get(&runtime.id()) {
             return entry.value.clone();
         }
+
         let value = create();
         let (watched, dropped) = oneshot::channel();
         let entry = Entry {
@@ -70,6 +71,7 @@ impl<T: Clone + Send + 'static> PerRuntime<T> {
         // Release the lock before spawning. A runtime that is shutting down drops the task at once,
         // and dropping the task takes the same lock.
         drop(entries);
+
         let removal = RemoveOnDrop {
             entries: Arc::downgrade(&self.entries),
             runtime: runtime.id(),

@@ -53,6 +53,7 @@ impl<T: Clone + Send + 'static> PerRuntimeClient<T> {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }
+
         let (current, now) = (self.clients.get_or_create(Arc::default), Instant::now());
         let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
         let client = match &*current {
@@ -60,6 +61,7 @@ impl<T: Clone + Send + 'static> PerRuntimeClient<T> {
             Some(old) => build().unwrap_or_else(|_| old.client.clone()),
             None => build()?,
         };
+
         let expires = now + MAX_AGE;
         Ok(current
             .insert(Generation { client, expires })

@@ -265,11 +265,13 @@ impl<P: Publish> ManagedSink<P> {
             },
         };
         let publish = P::new(options, services, problems)?;
+
         let mut problems = Problems::new();
         for (name, value) in &attributes {
             let checked = publish.check_attribute(name, value);
             problems.ok_at(format!("attributes.{name}"), checked);
         }
+
         let description = publish.describe();
         let pipelines = publish.guarantees().ordering == Ordering::PerKey;
         problems.into_result(Self {
@@ -420,6 +422,7 @@ impl<P: Publish> ManagedSink<P> {
         if !error.is_empty() {
             span.record("error.type", error);
         }
+
         let destination = self.label.get_or_init(|| {
             catch_recorder_panic(describe_metrics);
             self.services.destination_label(&self.destination).into()
@@ -433,6 +436,7 @@ impl<P: Publish> ManagedSink<P> {
             ("messaging_destination_name", destination.clone()),
             ("error_type", SharedString::from(error.to_owned())),
         ];
+
         catch_recorder_panic(|| {
             histogram!("messaging_client_operation_duration_seconds", &labels)
                 .record(duration.as_secs_f64());

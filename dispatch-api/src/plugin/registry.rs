@@ -186,6 +186,7 @@ impl Registry {
     ) -> Result<SinkKey, BuildError> {
         let Entry { plugin, schema } = self.entry(kind)?;
         let files = schema.files(options);
+
         if let Some(restrictions) = services.restrictions() {
             let mut problems = Problems::new();
             for file in files
@@ -197,6 +198,7 @@ impl Registry {
             }
             problems.into_result(()).map_err(BuildError::Options)?;
         }
+
         let mut credentials = (plugin.credentials)(options, services);
         for file in files {
             // The plugin reports an unreadable file when the sink is built.

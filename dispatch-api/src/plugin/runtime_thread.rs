@@ -114,6 +114,7 @@ fn start(name: &str) -> io::Result<Running> {
         }
         Err(error) => drop(sender.send(Err(error))),
     };
+
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
     started.recv().map_err(io::Error::other)?
 }

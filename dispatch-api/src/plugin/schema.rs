@@ -107,6 +107,7 @@ impl OptionsSchema {
         let is_safe = tenant
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+
         let mut problems = Problems::new();
         let mut expanded = options.clone();
         let leaves = self.leaves(options);

@@ -400,6 +400,7 @@ impl Pool {
         {
             return Ok(shared);
         }
+
         let made = Arc::new(make()?);
         // Sweeping only when the map is full keeps insertion at amortized constant time.
         if entries.len() == entries.capacity() {
@@ -407,6 +408,7 @@ impl Pool {
             let live = entries.len();
             entries.reserve(live);
         }
+
         let shared: Arc<dyn Any + Send + Sync> = Arc::<T>::clone(&made);
         entries.insert(id, Arc::downgrade(&shared));
         Ok(made)

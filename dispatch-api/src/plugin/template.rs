@@ -29,6 +29,7 @@ impl Template {
     pub fn parse(text: &str) -> Result<Self, String> {
         const UNMATCHED_BRACE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or \
              `{{` and `}}` for literal braces";
+
         let mut pieces = Vec::new();
         let mut literal = String::new();
         let mut rest = text;
@@ -56,6 +57,7 @@ impl Template {
                 return Err(UNMATCHED_BRACE.to_owned());
             }
         }
+
         literal.push_str(rest);
         if !literal.is_empty() {
             pieces.push(Piece::Literal(literal));

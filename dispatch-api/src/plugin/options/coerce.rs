@@ -64,6 +64,7 @@ impl Coercion<'_> {
             LineEnds::Keep if is_marked("writeOnly") => LineEnds::Trim,
             _ => inherited,
         };
+
         match option {
             Value::Object(members) => {
                 for (key, member) in members {
@@ -139,10 +140,12 @@ impl Coercion<'_> {
         if text[..length].contains('\n') {
             return;
         }
+
         if !matches!(line_ends, LineEnds::Keep) && text.trim().len() < length {
             let warning = "begins or ends with a space: remove it unless it is part of the secret";
             self.problems.warn(path, warning);
         }
+
         if length == text.len() {
             return;
         }

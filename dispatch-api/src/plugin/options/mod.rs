@@ -50,10 +50,12 @@ where
         );
         return T::default();
     }
+
     let mut options = options.clone();
     let schema = schema::cached::<T>();
     remove_unknown_keys(&mut options, &schema, &schema, "", problems);
     let failures = coerce(&mut options, &schema, problems);
+
     let mut is_checked = false;
     for _ in 0..MAX_ERRORS {
         let error = match serde_path_to_error::deserialize::<_, T>(&options) {
@@ -66,6 +68,7 @@ where
             }
             Err(error) => error,
         };
+
         let keys: Vec<String> = error
             .path()
             .iter()
@@ -83,6 +86,8 @@ where
             Some(failure) => problems.add_unreadable(&failure.path, failure.error),
             None => problems.add_unreadable(path, expectation(&error.inner().to_string())),
         }
+
+        // Serde stops at its first error, so remove that value to find the next one.
         if !remove(&mut options, &keys) {
             break;
         }
@@ -135,6 +140,7 @@ pub fn inline_limit(
 ) -> NonZeroUsize {
     let half = max_message_bytes.unwrap_or(u64::MAX) / 2;
     let bytes = inline_max_bytes.unwrap_or(half.min(DEFAULT_INLINE_MAX_BYTES.get() as u64));
+
     // Base64 encodes three bytes as four, and the message needs room for its metadata too.
     if let Some(max) = max_message_bytes
         && inline_max_bytes.is_some()
@@ -148,6 +154,7 @@ pub fn inline_limit(
             ),
         );
     }
+
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     NonZeroUsize::new(bytes).unwrap_or(NonZeroUsize::MIN)
 }

@@ -218,6 +218,7 @@ impl std::error::Error for Problems {}
 /// known words.
 pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     const LONGEST_SHOWN: usize = 64;
+
     let known: BTreeSet<&str> = known.into_iter().collect();
     let is_a_word = word.len() <= LONGEST_SHOWN;
     let nearest = known
@@ -227,6 +228,7 @@ pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a s
         .map(|name| (strsim::damerau_levenshtein(name, word), *name))
         .filter(|(distance, name)| *distance <= 1.max(name.chars().count() / 3))
         .min();
+
     let known = match known.is_empty() {
         true => "none".to_owned(),
         false => known.into_iter().collect::<Vec<_>>().join(", "),

@@ -22,6 +22,7 @@ pub(super) fn cached<T: JsonSchema>() -> Arc<Value> {
     {
         return Arc::clone(schema);
     }
+
     let schema = Arc::new(generate());
     let mut schemas = SCHEMAS.write().unwrap_or_else(PoisonError::into_inner);
     Arc::clone(schemas.entry(key).or_insert(schema))

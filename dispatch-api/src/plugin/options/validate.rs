@@ -17,6 +17,7 @@ pub(super) fn remove_unknown_keys(
     let Some((members, known)) = table(value, schema, root) else {
         return;
     };
+
     let names: BTreeSet<&str> = known.iter().map(|(name, _)| &**name).collect();
     members.retain(|key, _| {
         let is_known = names.contains(&**key);
@@ -25,6 +26,7 @@ pub(super) fn remove_unknown_keys(
         }
         is_known
     });
+
     for (name, schema) in known {
         if let Some(member) = members.get_mut(&name) {
             remove_unknown_keys(member, schema, root, &join(path, &name), problems);
@@ -43,12 +45,14 @@ pub(super) fn check_table(
     let Some((members, known)) = table(value, schema, root) else {
         return;
     };
+
     for (name, member_schema) in known {
         let path = join(path, &name);
         if is_required(schema, root, &name) && members.get(&name).is_none_or(is_blank) {
             problems.add_unreadable(path, missing(member_schema));
             continue;
         }
+
         let Some(member) = members.get_mut(&name) else {
             continue;
         };
@@ -109,6 +113,7 @@ fn bounds_problem(value: &Value, schema: &Value) -> Option<String> {
         Value::Array(entries) => (entries.len() as f64, ["minItems", "maxItems"], " entries"),
         _ => return None,
     };
+
     let [least, most] = [least, most].map(|bound| schema.get(bound));
     let is_within = least
         .and_then(Value::as_f64)
@@ -117,6 +122,7 @@ fn bounds_problem(value: &Value, schema: &Value) -> Option<String> {
     if is_within {
         return None;
     }
+
     Some(match (least, most) {
         (Some(least), Some(most)) => format!("expected {least} to {most}{unit}"),
         (Some(least), None) => format!("expected {least} or more{unit}"),

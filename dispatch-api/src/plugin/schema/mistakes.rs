@@ -26,6 +26,7 @@ pub fn warn_of_unset_credentials(schema: &OptionsSchema, options: &Value, proble
             warnings.push((leaf.path, VARIABLE));
         }
     }
+
     // The items of a list have the same path, so they can produce identical warnings.
     warnings.dedup();
     for (path, text) in warnings {
