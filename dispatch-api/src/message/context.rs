@@ -431,6 +431,7 @@ pub(super) fn deduplication_id(
     if let Some(redelivery) = redelivery {
         id.push_str(&redelivery.deduplication_mark());
     }
+
     if let Some(mark) = sink_mark {
         push_sink_mark(&mut id, mark);
         if id.len() > MAX_DEDUPLICATION_ID {

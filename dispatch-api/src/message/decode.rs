@@ -163,6 +163,7 @@ impl<'a> Members<'a> {
         let Value::Unsigned(version @ 1..=2) = self.take("v") else {
             return Err(DecodeErrorCode::UnsupportedVersion.into());
         };
+
         let id = match self.take("id") {
             Value::Text(id) if !id.is_empty() => id,
             _ => return Err(invalid("id")),
@@ -178,6 +179,7 @@ impl<'a> Members<'a> {
         let Value::Unsigned(size) = self.take("size") else {
             return Err(invalid("size"));
         };
+
         let tenant_id = self.take("tenant_id").optional_text("tenant_id")?;
         let content_type = self.take("content_type").optional_text("content_type")?;
         let dedupe_key = self.take("dedupe_key").optional_text("dedupe_key")?;
@@ -193,6 +195,7 @@ impl<'a> Members<'a> {
             .take("headers")
             .headers()
             .ok_or_else(|| invalid("headers"))?;
+
         let sha256 = match self.take("sha256") {
             Value::Absent => None,
             Value::Text(digest) if is_digest(&digest) => Some(digest),
@@ -202,6 +205,7 @@ impl<'a> Members<'a> {
             .take("verification")
             .verification()
             .map_err(|()| invalid("verification"))?;
+
         let content = match (self.take("body_base64").given(), self.take("claim").given()) {
             (Some(_), Some(_)) => return Err(DecodeErrorCode::AmbiguousBody.into()),
             (None, None) => return Err(DecodeErrorCode::MissingBody.into()),
@@ -210,6 +214,7 @@ impl<'a> Members<'a> {
                 Content::Claim(decode_claim(claim, tenant_id.as_deref(), sha256.is_some())?)
             }
         };
+
         Ok(Message {
             version,
             id,

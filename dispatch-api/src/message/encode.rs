@@ -57,6 +57,7 @@ impl Message<'_> {
 
     fn write(&self, out: &mut impl Out) {
         const { assert!(super::MESSAGE_VERSION == 1) };
+
         out.literal(literal!(r#"{"v":1,"id":"#, r#"{\"v\":1,\"id\":"#));
         out.string(&self.id);
         out.literal(key!("source_id"));
@@ -74,6 +75,7 @@ impl Message<'_> {
             key!("idempotency_key"),
             self.shipped_idempotency_key.as_deref(),
         );
+
         out.literal(literal!(r#","headers":{"#, r#",\"headers\":{"#));
         for (index, (name, value)) in self.headers.iter().enumerate() {
             if index > 0 {
@@ -84,6 +86,7 @@ impl Message<'_> {
             out.string(value);
         }
         out.literal(same("}"));
+
         optional(out, key!("sha256"), self.sha256.as_deref());
         match &self.content {
             Content::Inline(body) => {
@@ -95,6 +98,7 @@ impl Message<'_> {
                 out.string(&claim.to_string());
             }
         }
+
         out.literal(key!("verification"));
         match &self.verification {
             None => out.literal(same("null")),
@@ -108,6 +112,7 @@ impl Message<'_> {
                 }));
             }
         }
+
         optional(out, key!("traceparent"), self.traceparent.as_deref());
         optional(out, key!("tracestate"), self.tracestate.as_deref());
         nullable(out, key!("instance"), self.instance.as_deref());
@@ -121,6 +126,7 @@ impl Message<'_> {
     /// allocated once.
     fn encoded_capacity(&self) -> usize {
         const KEYS_AND_FIXED_FIELDS: usize = 512;
+
         let optional = [
             &self.tenant_id,
             &self.content_type,
@@ -149,6 +155,7 @@ impl Message<'_> {
             Content::Inline(body) => body.len().div_ceil(3) * 4,
             Content::Claim(_) => 192,
         };
+
         KEYS_AND_FIXED_FIELDS + strings + headers + body
     }
 }
@@ -276,6 +283,7 @@ fn push_escaped(out: &mut String, text: &str) {
         out.push_str(text);
         return;
     }
+
     let mut clean_from = 0;
     let mut at = 0;
     while let Some(next) = next_candidate(bytes, at) {
@@ -288,6 +296,7 @@ fn push_escaped(out: &mut String, text: &str) {
             (clean_from, at) = (at, at + 1);
             continue;
         }
+
         let (length, escape) = match bytes[at] {
             b'\\' => (1, Escape::Short("\\\\")),
             b'\n' => (1, Escape::Short("\\n")),
@@ -302,6 +311,7 @@ fn push_escaped(out: &mut String, text: &str) {
                 continue;
             }
         };
+
         out.push_str(&text[clean_from..at]);
         match escape {
             Escape::Short(escape) => out.push_str(escape),
@@ -312,6 +322,7 @@ fn push_escaped(out: &mut String, text: &str) {
         at += length;
         clean_from = at;
     }
+
     out.push_str(&text[clean_from..]);
 }
 
@@ -351,6 +362,7 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
         }
         at += WORD;
     }
+
     // A longer run is usually base64. The fold has no branch, so the bytes of a step are compared
     // in parallel.
     while let Some(step) = bytes[at..].first_chunk::<STEP>() {
@@ -362,12 +374,14 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
         }
         at += STEP;
     }
+
     while let Some(word) = bytes[at..].first_chunk::<WORD>() {
         if let Some(offset) = candidate_in(u64::from_le_bytes(*word)) {
             return Some(at + offset);
         }
         at += WORD;
     }
+
     let rest = bytes[at..].iter().position(|byte| is_candidate(*byte))?;
     Some(at + rest)
 }

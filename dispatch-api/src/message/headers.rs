@@ -91,6 +91,7 @@ impl HeaderForwarding {
         if *self == Self::none() && !headers.iter().any(is_encoding) {
             return forwarded;
         }
+
         forwarded.reserve(headers.len());
         // A hostile sender can send very many headers, for which a linear search would take
         // quadratic time.
@@ -103,6 +104,7 @@ impl HeaderForwarding {
             if !self.allows(&name) {
                 continue;
             }
+
             let index = match &indexes {
                 Some(indexes) => indexes.get(&name).copied(),
                 None => forwarded.iter().position(|(earlier, _)| *earlier == name),
@@ -121,6 +123,7 @@ impl HeaderForwarding {
                 }
             }
         }
+
         forwarded
     }
 

@@ -402,6 +402,7 @@ impl Message<'_> {
             ("ankusa_idempotency_key", self.idempotency_key()),
             ("content_type", Cow::Borrowed(self.payload_content_type())),
         ]);
+
         if let Some(key) = self.dedupe_key.as_deref() {
             attributes.push(("ankusa_dedupe_key", Cow::Borrowed(key)));
         }
@@ -412,6 +413,7 @@ impl Message<'_> {
             let value = redelivery.to_attribute();
             attributes.push((Redelivery::ATTRIBUTE, Cow::Owned(value)));
         }
+
         // Only the raw format gets trace attributes, because the message format has the trace
         // context in its body. They are also omitted if the caller has set its own.
         let is_own_trace = |(name, _): &(String, _)| name == "traceparent" || name == "tracestate";
@@ -431,6 +433,7 @@ impl Message<'_> {
                 self.tracestate.as_deref().filter(|_| is_traced),
             ),
         ];
+
         for (name, label) in labels {
             if let Some(label) = label.filter(|label| is_portable(label))
                 && attributes.len() < MAX_ATTRIBUTES

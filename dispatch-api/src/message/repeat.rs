@@ -38,6 +38,7 @@ impl Message<'_> {
         if !is_its_body {
             return Err(not_repeatable("the body belongs to another message"));
         }
+
         let headers = self.headers.iter();
         let headers = headers.map(|(name, value)| HeaderField::new(&**name, &**value));
         let mut envelope = Envelope::new(id, &*self.source_id, self.received_at, body)
@@ -62,6 +63,7 @@ impl Message<'_> {
         if let Some(event_type) = self.event_type.as_deref() {
             envelope = envelope.with_event_type(event_type);
         }
+
         let mut ctx = DeliveryContext::direct();
         if let Some(key) = self.ordering_key.as_deref() {
             ctx = ctx.with_ordering_key(key);
@@ -76,6 +78,7 @@ impl Message<'_> {
             let region = self.region.as_deref().map(str::to_owned);
             ctx = ctx.with_origin(Origin::new(instance, region));
         }
+
         Ok((envelope, ctx))
     }
 }
