@@ -168,6 +168,7 @@ impl AdaptiveLimit {
         if now < period.begins {
             return;
         }
+
         let latency = now - sample.departed;
         period.successes += 1;
         period.total_latency += latency;
@@ -177,6 +178,7 @@ impl AdaptiveLimit {
             latency: period.total_latency / period.successes,
             in_flight: period.total_in_flight as f64 / f64::from(period.successes),
         };
+
         let requests = match self.measurement {
             Some(_) => PERIOD_REQUESTS / 2,
             None => PERIOD_REQUESTS,
@@ -185,6 +187,7 @@ impl AdaptiveLimit {
         if period.successes < requests || now - period.begins < length {
             return;
         }
+
         let period = std::mem::replace(period, Period::new(now));
         let baseline = *self.baseline.get_or_insert(period.min_latency);
         match self.measurement.take() {
@@ -212,12 +215,16 @@ impl AdaptiveLimit {
             self.failed_alone_at = Some(now);
             self.overload.take_if(|last| last.is_presumed);
         }
+
+        // A request that departed before the last overload says nothing about the reduced limit.
         if self.overload.is_some_and(|last| sample.departed <= last.at) {
             return;
         }
+
         self.period.errors += 1;
         let errors = self.period.errors;
         let is_frequent = errors >= MIN_ERRORS && f64::from(errors) * ERROR_ODDS >= self.requests();
+        // A request that failed while it was the only one in flight did not fail from this load.
         let is_unrelated = self
             .failed_alone_at
             .is_some_and(|at| now - at < UNRELATED_TIME);
@@ -226,6 +233,7 @@ impl AdaptiveLimit {
         } else {
             floor
         };
+
         if is_frequent && sample.in_flight > floor {
             self.halve(sample, floor, true, now);
         }
@@ -258,10 +266,12 @@ impl AdaptiveLimit {
             // noisy, so always adopting the lowest one would underestimate the baseline.
             self.baseline = Some((baseline + load.latency) / 2);
         }
+
         let is_congested = load.latency > target(baseline);
         if !is_congested {
             self.good_limit = self.limit;
         }
+
         let mut limit = self.limit_for(load, baseline);
         let interval = MEASURE_INTERVAL.max(baseline * MEASURE_ROUND_TRIPS);
         // Measure only if queueing may be holding the limit down. Otherwise the lower limit of a
@@ -278,6 +288,7 @@ impl AdaptiveLimit {
             };
             return self.measure(measurement, load, now);
         }
+
         if is_congested || period.was_limit_reached {
             self.set_limit(limit, now);
         }
@@ -313,9 +324,11 @@ impl AdaptiveLimit {
             };
             return self.measure(measurement, load, now);
         }
+
         let Measurement { before, .. } = measurement;
         self.baseline = Some(load.latency);
         self.measured_at = now;
+
         let scale = target(load.latency).div_duration_f64(before.latency);
         self.set_limit((before.in_flight * scale).min(self.good_limit), now);
         self.good_limit = self.limit;

@@ -137,10 +137,12 @@ impl FromStr for ClaimRef {
             Some(rest) => (rest, false),
             None => (text.strip_prefix(PREFIX_V2).ok_or(InvalidClaimRef)?, true),
         };
+
         let mut segments = segments.split(':');
         let mut next = || segments.next().ok_or(InvalidClaimRef);
         let tenant = next()?;
         let id = ClaimId::parse(next()?).ok_or(InvalidClaimRef)?;
+
         let signed = if signed {
             let (expires, signature) = (next()?, next()?);
             if !is_expiry(expires) || !is_signature(signature) {
@@ -153,6 +155,7 @@ impl FromStr for ClaimRef {
         } else {
             None
         };
+
         if segments.next().is_some() {
             return Err(InvalidClaimRef);
         }

@@ -122,6 +122,7 @@ impl InFlight {
     /// deadline has passed.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let running = self.shared.state.fetch_or(CLOSED, Ordering::AcqRel) & !CLOSED;
+
         let all_left = async {
             loop {
                 let mut idle = std::pin::pin!(self.shared.idle.notified());
@@ -134,6 +135,7 @@ impl InFlight {
                 idle.await;
             }
         };
+
         let unanswered = match timeout_at(deadline, all_left).await {
             Ok(()) => 0,
             Err(_) => self.count(),

@@ -112,6 +112,7 @@ impl RetryPolicy {
         if !class.is_retryable() || is_last {
             return None;
         }
+
         let own = self.own_backoff(attempt, draw);
         let pause = match class {
             ErrorClass::RetryAfter(requested) => {

@@ -86,6 +86,7 @@ impl<'de> Deserialize<'de> for Envelope {
         let body = BASE64_STANDARD
             .decode(stored.body_base64)
             .map_err(|_| D::Error::custom("body_base64 is not valid base64"))?;
+
         let header = |[name, value]: [String; 2]| HeaderField { name, value };
         let fields = Arc::new(Fields {
             id: stored.id,

@@ -24,6 +24,7 @@ pub(super) fn excerpt<'a>(body: &[u8], secrets: impl IntoIterator<Item = &'a str
             }
         }
     }
+
     let mut shown = Vec::new();
     for (index, byte) in body.iter().enumerate().take(MAX_BYTES) {
         if !is_hidden[index] {
@@ -32,6 +33,7 @@ pub(super) fn excerpt<'a>(body: &[u8], secrets: impl IntoIterator<Item = &'a str
             shown.extend(b"[REDACTED]");
         }
     }
+
     // Databases reject NUL in text.
     let mut text = String::from_utf8_lossy(&shown).replace('\0', "\u{fffd}");
     while text.len() > MAX_BYTES {

@@ -43,10 +43,12 @@ pub fn inflate(body: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, BodyError> {
     if !body.starts_with(GZIP_MAGIC) {
         return Ok(Cow::Borrowed(body));
     }
+
     let mut rest = body;
     let mut inflated = Vec::new();
     for _ in 0..MAX_GZIP_MEMBERS {
         let room = (limit - inflated.len()) as u64;
+        // One extra byte distinguishes a body at the limit from a body over it.
         GzDecoder::new(&mut rest)
             .take(room.saturating_add(1))
             .read_to_end(&mut inflated)
@@ -79,6 +81,7 @@ impl Body<'_> {
         if let Some(parts) = self.content_type.and_then(|it| text_parts(it, &bytes)) {
             return Ok(read_form(parts, paths));
         }
+
         let text = std::str::from_utf8(&bytes).map_err(|_| BodyError::Malformed)?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let is_form = self
@@ -109,12 +112,14 @@ fn text_parts(content_type: &str, body: &[u8]) -> Option<Vec<FormField<'static>>
     if !media_type(content_type).eq_ignore_ascii_case(MULTIPART) {
         return None;
     }
+
     let boundary = multer::parse_boundary(content_type).ok();
     // Some senders do not quote a boundary that contains `=`.
     let boundary = boundary.or_else(|| {
         let (_, rest) = content_type.split_once("boundary=")?;
         Some(rest.split(';').next()?.trim().trim_matches('"').to_owned())
     })?;
+
     let chunks = stream::iter([Ok::<_, Infallible>(body.to_vec())]);
     let mut multipart = multer::Multipart::new(chunks, boundary);
     let mut parts = Vec::new();

@@ -58,6 +58,7 @@ impl<'a> Node<'a> {
         if let Some(child) = self.children.iter_mut().find(|child| child.name == name) {
             return child.insert(rest);
         }
+
         let mut child = Self {
             name,
             // A name with leading zeros is not an index, so that no two children have the same one.

@@ -213,6 +213,7 @@ impl<'a> Fields<'a> {
         let mut paths: Vec<String> = paths.collect();
         paths.sort_unstable();
         paths.dedup();
+
         Self {
             headers,
             body: Body {

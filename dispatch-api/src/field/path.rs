@@ -31,6 +31,7 @@ pub(super) fn parse(path: &str) -> Result<Segments<'_>, FieldError> {
             .collect(),
         None => parse_dotted(path)?,
     };
+
     if segments.is_empty() || segments.iter().any(|segment| segment.is_empty()) {
         return Err(FieldError::Path);
     }
@@ -49,6 +50,7 @@ fn parse_dotted(path: &str) -> Result<Segments<'_>, FieldError> {
         .strip_prefix('$')
         .filter(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
     let mut rest = rooted.unwrap_or(path);
+
     let mut segments = Vec::new();
     while !rest.is_empty() {
         let (segment, after) =

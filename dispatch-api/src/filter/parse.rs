@@ -33,12 +33,14 @@ pub(super) fn parse(written: &Value) -> Result<Parsed, Problems> {
         subjects,
         mut problems,
     } = parser;
+
     if subjects.len() > MAX_CONDITIONS {
         problems.add(
             "",
             format!("a filter can have at most {MAX_CONDITIONS} conditions"),
         );
     }
+
     match expression {
         Some(expression) if problems.is_empty() => Ok(Parsed {
             written: written.clone(),
@@ -140,6 +142,7 @@ impl Parser {
     fn condition(&mut self, key: &str, test: &Value, path: &str) -> Option<Expression> {
         let subject = self.subject(key, path)?;
         self.subjects.push(subject.clone());
+
         let (operator, operand, path) = match test {
             Value::Object(_) => {
                 let (operator, operand) = self.only_member(test, path)?;
@@ -148,6 +151,7 @@ impl Parser {
             Value::Array(_) => ("in", test, path.to_owned()),
             _ => ("eq", test, path.to_owned()),
         };
+
         let predicate = match operator {
             "eq" | "neq" => Predicate::In(vec![self.value(&subject, operand, &path)?]),
             "in" | "not_in" => Predicate::In(self.values(&subject, operand, &path)?),
@@ -164,6 +168,7 @@ impl Parser {
                 return self.reject(&path, text);
             }
         };
+
         let is_negated = match operator {
             "exists" => !self.problems.ok_at(path, boolean(operand))?,
             _ => matches!(operator, "neq" | "not_in"),
@@ -194,12 +199,14 @@ impl Parser {
             Value::Number(number) if !number.is_f64() => number.to_string(),
             _ => return self.reject(path, "expected a string, an integer or a boolean"),
         };
+
         if text.len() > MAX_VALUE_BYTES {
             return self.reject(
                 path,
                 format!("a value can have at most {MAX_VALUE_BYTES} bytes"),
             );
         }
+
         match subject {
             Subject::Field(_) => Some(text),
             // Compared literally, `invoice.*` would filter out every hook.

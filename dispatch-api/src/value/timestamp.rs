@@ -92,6 +92,7 @@ fn calendar_time(text: &str) -> Result<OffsetDateTime, ValueError> {
         version = 2,
         "[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]"
     );
+
     let date = Date::parse(date, date_format).map_err(|_| ValueError::Time)?;
     let clock = Time::parse(clock, clock_format).map_err(|_| ValueError::Time)?;
     let offset = match zone.trim() {
