@@ -56,6 +56,8 @@ impl Handovers {
             until: now + period,
             head: None,
         };
+
+        // Drops long-expired handovers only when the map would otherwise grow.
         if self.lanes.len() == self.lanes.capacity() {
             self.lanes
                 .retain(|_, handover| now < handover.until + LATER_PERIOD);
@@ -76,6 +78,7 @@ impl Handovers {
         let Some(handover) = self.lanes.get_mut(lane).filter(|it| now < it.until) else {
             return Turn::Now;
         };
+
         let since = match handover.head.take() {
             _ if is_busy => return Turn::NotBefore(now + HANDOVER_WAIT),
             Some((head, since)) if head == first => since,

@@ -28,6 +28,7 @@ impl Plan {
             let Some(oldest) = unknown.map(|found| found.delivery.key.hook).min() else {
                 continue;
             };
+
             for found in read
                 .found
                 .iter()

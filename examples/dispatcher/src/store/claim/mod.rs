@@ -9,7 +9,56 @@
 //! | Settlement | `begin_settlement` | `end_settlement` |
 //! | Poll | `PollState::begin_poll` | `apply_changes` or `replace_cursors` |
 //!
-//! The PostgreSQL store and the routing simulation both drive it.
+//! The PostgreSQL store and the routing simulation both drive it. The store's side is in
+//! `postgres/claim.rs`, `postgres/settle.rs` and `postgres/poll.rs`.
+//!
+//! # Terms
+//!
+//! - **Lease**: a node's time-limited right to claim. Each lease has a new node id.
+//! - **Lane**: the deliveries of one sink and tenant, sorted by due time and then by hook.
+//! - **Cursor**: the first position in a lane at which the node expects an unclaimed delivery. To
+//!   *wake* a lane is to give it a cursor, or to move its cursor back.
+//! - **Poll**: a periodic query that updates the cursors with the changes of other nodes.
+//! - **Claim**: sets `deliveries.node` on due deliveries, in up to three *rounds* of reads. Those
+//!   that the node hands out to the dispatcher are *in flight* until they are settled.
+//! - **Preclaim**: a claim of an unordered delivery by the statement that stores it.
+//! - **Settlement**: stores the outcomes (*transitions*) of claimed deliveries, and ends their claims.
+//! - **Owner**: the only node that may claim from an ordered lane. It releases the lane when it has
+//!   nothing in flight there. An unordered lane needs no owner.
+//! - **Head**: under strict order, the only delivery of an ordering key that may be sent. The others
+//!   are *parked* with the due time `BLOCKED`. When a head ends, a trigger *promotes* the next one.
+//! - **Span**: a range of due times in which an ordered lane may have unclaimed pending deliveries.
+//! - **Basis**: the database snapshot for which the spans are complete, and a *mark*. A statement
+//!   widens the spans by the rows of `lane_changes` that this snapshot does not see.
+//! - **Mark**: a row of `lane_changes` whose presence proves that no later row has been lost. Without
+//!   it, a statement reads ordered lanes from their beginning.
+//! - **Fence**: a time until which the node leaves a lane out of its claims, for example because
+//!   `claim.sql` found the tenant paused. It is a local backoff, not a fencing token.
+//! - **Handover**: a period in which a node leaves an ordered lane to its peers after a failure.
+//! - **Reconciliation**: releases the claims that the database assigns to the node but that are not
+//!   in flight, for example because a response was lost.
+//!
+//! # Example
+//!
+//! A strict lane has hooks 7 and 8, which share an ordering key and are due at times 100 and 105.
+//!
+//! 1. `plan` chooses the lane because its cursor is due. The node has not read the lane before, so
+//!    `begin_read` gives it one span that covers all due times.
+//! 2. In one transaction, `own.sql` makes the node the owner, `claim.sql` claims both deliveries, and
+//!    `next.sql` finds no others. `end_read` leaves the lane without spans or a cursor, and moves the
+//!    basis to the snapshot of `next.sql`.
+//! 3. `enter_keys.sql` makes 7 the head, and parks and releases 8. `hand_out` passes 7 to the
+//!    dispatcher, which delivers it and reports the outcome to `Postgres::settle`.
+//! 4. `begin_settlement` lists the lane for release, because only 7 is in flight there.
+//! 5. In one durable transaction, `settle_delivered.sql` marks 7 as delivered, provided that the node
+//!    still holds its claim. Triggers promote 8, restore its due time of 105, and record that time in
+//!    `lane_changes`. The store releases the lane. `next.sql` finds 8, because the basis does not see
+//!    that change.
+//! 6. `end_settlement` stores a span at 105, wakes the lane there, and records that 7 is no longer in
+//!    flight and the lane no longer owned. The next claim can take 8 without waiting for a poll.
+//!
+//! If 7 needed a retry, `settle.sql` would leave it pending until its backoff ends, and 8 would stay
+//! parked. If step 5 returns an error, step 6 does not run, and the next claim reconciles first.
 
 #![cfg_attr(
     not(feature = "postgres"),

@@ -111,6 +111,7 @@ impl NodeState {
             self.rounds.suspend();
             return Vec::new();
         }
+
         let now = self.clock.now();
         let left = |sink: &SinkId, tenant: &str| claim.left(sink, tenant);
         self.rounds.expire_fences();
@@ -149,6 +150,7 @@ impl NodeState {
             ranked.push((*rank, Cursor { lane, due, hook }));
         }
         self.rounds.schedule(next);
+
         ranked.sort_by_key(|(rank, first)| (*rank, first.due));
         // Slow and failing lanes may get nothing, and must not displace the others.
         let mut restricted = 0;
@@ -165,6 +167,7 @@ impl NodeState {
             let share = claim.left_at(sink) / lanes_at[sink];
             let quota = share.clamp(1, longest_turn).min(left(sink, tenant));
             let quota = self.lanes.turn(sink, quota);
+
             let ordering = match (
                 claim.is_strict(sink, tenant),
                 claim.is_ordered(sink, tenant),
@@ -176,6 +179,7 @@ impl NodeState {
             if ordering == Ordering::None {
                 self.preclaims.allow(sink);
             }
+
             LaneRead {
                 max_bytes: claim.bytes_left(sink, tenant).clamp(1, MAX_BYTES),
                 precedence: claim.precedence(sink, tenant),
@@ -211,6 +215,7 @@ fn restrict(reads: Vec<LaneRead>, claim: &Gate, retry_delay: i64) -> Vec<LaneRea
         }
     }
     restricted.sort_by_key(|(room, _)| (room.bytes.min(MAX_BYTES), room.deliveries));
+
     let mut planned: HashMap<SinkId, usize> = HashMap::new();
     let restricted = restricted.into_iter().filter_map(|(room, read)| {
         let planned = planned

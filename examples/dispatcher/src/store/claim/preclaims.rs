@@ -135,6 +135,7 @@ impl NodeState {
         {
             self.preclaims.uncollected_since = None;
         }
+
         let (has_lease, now) = (self.lease.is_held(), self.clock.now());
         let mut releases = Vec::new();
         for preclaim in self.preclaims.take() {
@@ -148,6 +149,7 @@ impl NodeState {
                 claim.push(preclaim.delivery);
                 continue;
             }
+
             if let Some(from) = self.preclaims.sinks.get_mut(sink) {
                 let is_only_lane_full = !is_withheld
                     && claim.left_at(sink) > 0

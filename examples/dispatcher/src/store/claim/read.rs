@@ -87,6 +87,7 @@ impl NodeState {
         let Some(&Search { began_at, .. }) = searches.first() else {
             return;
         };
+
         let reads = plan.reads.iter_mut();
         let mut reads =
             HashMap::<_, _>::from_iter(reads.map(|read| (read.start.cursor.lane.clone(), read)));
@@ -142,10 +143,12 @@ impl NodeState {
             self.claims.require_reconciliation();
             return Ok(());
         }
+
         let reads = &mut plan.reads;
         let starts = reads.iter().map(|read| &read.start);
         self.spans.advance(basis, starts, &next);
         let mut cursors = next.into_cursors();
+
         let mut counts = vec![0; reads.len()];
         for (index, row) in rows {
             let read = &mut reads[index];
@@ -160,6 +163,7 @@ impl NodeState {
             }
             counts[index] += 1;
         }
+
         let has_rows = counts.iter().any(|count| *count > 0);
         for (read, count) in reads.iter_mut().zip(counts) {
             let lane = &read.start.cursor.lane;
@@ -167,6 +171,7 @@ impl NodeState {
             if read.start.skipped.is_empty() || !owned.contains(lane) {
                 self.poll.record_read(&read.start.cursor);
             }
+
             let mut next = cursors.remove(lane);
             if owned.contains(lane) {
                 self.claims.own(lane.clone());
@@ -175,6 +180,7 @@ impl NodeState {
                 self.claims.disown(lane);
                 next = None;
             }
+
             read.if_unclaimed = None;
             read.has_more = next
                 .as_ref()
@@ -182,6 +188,7 @@ impl NodeState {
             if read.retry_delay > 0 && read.has_more && count == 0 {
                 self.rounds.fence(lane.clone());
             }
+
             // This read has not seen what a poll found before its start.
             let unread = self
                 .lanes
@@ -196,6 +203,7 @@ impl NodeState {
                 self.wake(next);
             }
         }
+
         for cursor in woken {
             self.wake(cursor);
         }
@@ -211,9 +219,11 @@ impl NodeState {
             plan.unused.clear();
             return reads.clear();
         }
+
         for read in &mut *reads {
             self.hand_out_lane(read, claim, &mut plan.unused);
         }
+
         let Some(rows) = READ_AHEAD.get(plan.finished_rounds) else {
             return reads.clear();
         };

@@ -1,4 +1,8 @@
-//! What a settlement changes in a node's lanes.
+//! Updates a node's state around a settlement. The parent module defines the terms.
+//!
+//! The store calls `begin_settlement`, commits the transitions together with the release of the idle
+//! lanes, and then calls `end_settlement`. Only that last call changes the node's state, so the store
+//! can repeat a settlement that has failed.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,17 +12,21 @@ use super::handover::HANDOVER_WAIT;
 use super::spans::{Basis, Next, Start};
 use crate::model::{Cursor, DeliveryState, Lane, Scope, Transition};
 
-/// What a settlement means for the lanes that this node owns.
+/// The ordered lanes that a settlement's transaction must release or read again.
 pub(crate) struct OwnedLanes {
+    /// The node's id when the settlement began.
     pub(crate) node: i64,
-    /// Nothing remains in flight in these.
+    /// The lanes to release, because the settlement leaves nothing in flight in them.
     pub(crate) released: Vec<Lane>,
-    /// Where to look for promoted heads, and for hooks that other nodes stored but could not claim.
+    /// The lanes in which `next.sql` looks for the next delivery. That may be a head that this settlement
+    /// promotes, or a hook that another node stored but could not claim while this one owned the lane.
     pub(crate) starts: Vec<Start>,
+    /// The basis of the spans in `starts`.
     pub(crate) basis: Basis,
 }
 
 impl NodeState {
+    /// Chooses the owned lanes that the store releases or reads again when it commits `transitions`.
     pub(crate) fn begin_settlement(&self, transitions: &[Transition]) -> OwnedLanes {
         let mut settled: HashMap<Lane, HashSet<i64>> = HashMap::new();
         for transition in transitions {
@@ -27,6 +35,7 @@ impl NodeState {
                 .or_default()
                 .insert(transition.key.hook);
         }
+
         let (mut released, mut starts) = (Vec::new(), Vec::new());
         for lane in self.claims.owned() {
             let settled = settled.get(lane);
@@ -35,6 +44,8 @@ impl NodeState {
                 .in_flight()
                 .get(lane)
                 .is_none_or(|hooks| settled.is_some_and(|settled| hooks.is_subset(settled)));
+            // Until it has reconciled, the node may hold claims that it does not know of. The lane's
+            // next owner would overtake them.
             if is_idle && self.claims.reconciliation() != Reconciliation::Required {
                 released.push(lane.clone());
             }
@@ -42,6 +53,7 @@ impl NodeState {
                 starts.push(self.spans.resume(lane));
             }
         }
+
         OwnedLanes {
             node: self.lease.node(),
             released,
@@ -50,8 +62,10 @@ impl NodeState {
         }
     }
 
-    /// Applies a committed settlement. `pending` has the deliveries that are pending again. Returns
-    /// whether a claim may find something new.
+    /// Applies a settlement that the store has committed. Returns whether a claim may find something new.
+    ///
+    /// `owned` comes from `begin_settlement`, and `next` from `next.sql`. `pending` has the deliveries
+    /// that `settle.sql` left pending: retries and released claims.
     pub(crate) fn end_settlement(
         &mut self,
         owned: &OwnedLanes,
@@ -60,15 +74,18 @@ impl NodeState {
         next: Next,
     ) -> bool {
         if self.lease.live_nodes() > 1 {
-            // The failure may be this node's. A poll gives every node the same chance at the retry.
+            // This node may have caused the failure, so it does not wake the lane for the retry. A poll
+            // gives every node the same chance to claim it.
             let retries = transitions.iter().filter(|retry| !retry.backoff.is_zero());
             let retries = HashSet::<i64>::from_iter(retries.map(|retry| retry.key.hook));
             pending.retain(|cursor| !retries.contains(&cursor.hook));
         }
+
         self.spans.advance(&owned.basis, &owned.starts, &next);
         pending.extend(next.into_cursors().into_values());
         let has_woken = !pending.is_empty();
         pending.into_iter().for_each(|cursor| self.wake(cursor));
+
         for transition in transitions {
             let lane = transition.lane();
             self.end_delivery(&lane, transition.key.hook);
@@ -76,13 +93,16 @@ impl NodeState {
                 self.record_attempt(&lane, transition);
             }
         }
+
+        // Last, because `record_attempt` begins a handover only for an owned lane.
         for lane in &owned.released {
             self.claims.disown(lane);
         }
         has_woken
     }
 
-    /// Begins or ends the handover of an ordered lane. Call it while the node still owns the lane.
+    /// Begins the handover of an ordered lane when a first attempt fails, and ends it when a delivery
+    /// succeeds or is dead-lettered. The caller must not have disowned the lane yet.
     fn record_attempt(&mut self, lane: &Lane, transition: &Transition) {
         match transition.state {
             DeliveryState::Delivered | DeliveryState::Dead if self.handovers.end(lane) => {
@@ -96,7 +116,7 @@ impl NodeState {
                     && self.claims.owned().contains(lane) =>
             {
                 self.handovers.begin(lane);
-                // The deliveries that it has claimed ahead would hang one after the other.
+                // The dispatcher must release the lane's unstarted deliveries, or each would hang in turn.
                 if transition.took >= HANDOVER_WAIT {
                     self.lanes.recall(Scope::lane(&lane.sink, &lane.tenant));
                 }

@@ -68,7 +68,8 @@ pub(crate) struct Mark {
     pub(crate) at: i64,
 }
 
-/// What the spans of a statement rely on.
+/// The snapshot for which the spans are complete, and the mark that proves that `lane_changes` has
+/// every change since. `starts.sql` adds those changes to the spans.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Basis {
     #[serde(flatten)]
@@ -77,6 +78,7 @@ pub(crate) struct Basis {
     pub(crate) snapshot: Option<String>,
     /// The sinks whose changes are needed. `None`: all.
     pub(crate) sinks: Option<BTreeSet<SinkId>>,
+    /// Increases when spans are replaced, so that `advance` can detect an outdated result.
     #[serde(skip)]
     version: u64,
 }
@@ -146,13 +148,14 @@ impl LaneSpans {
         };
     }
 
-    /// The same if no change has been lost since the last statement. The lanes with skipped sources
-    /// stay, because reading one whole would pass over all those deliveries again.
+    /// Replaces `restart` if no change has been lost since the last statement. The lanes with skipped
+    /// sources stay, because reading one whole would pass over all those deliveries again.
     pub(crate) fn renew(&mut self, mark: Mark) {
         self.lanes.retain(|_, known| !known.skipped.is_empty());
         if self.lanes.is_empty() {
             return self.restart(Some(mark));
         }
+
         let sinks = BTreeSet::from_iter(self.lanes.keys().map(|lane| lane.sink.clone()));
         self.basis.sinks = Some(sinks).filter(|sinks| sinks.len() <= MAX_LISTED_SINKS);
         self.basis.mark = Some(mark);
@@ -170,7 +173,7 @@ impl LaneSpans {
             .is_some_and(|mark| mark.node == node)
     }
 
-    /// Take it under the same lock as the spans that a statement uses.
+    /// The basis for a statement. The caller must read it under the same lock as the statement's spans.
     pub(crate) fn basis(&self, node: i64) -> Basis {
         let mut basis = self.basis.clone();
         basis.mark.take_if(|mark| mark.node != node);
@@ -215,6 +218,7 @@ impl LaneSpans {
             }
             return;
         }
+
         // Wider spans still hold with the previous snapshot, so this outdates no running statement.
         self.extend(&next.changed);
         for start in starts {
