@@ -1,8 +1,34 @@
 //! A node's connections. It never occupies more sessions of the server than its limit.
 //!
-//! The session of a connection that has timed out or broken may live on: behind a proxy, or waiting for
-//! a standby. Such an *abandoned* session keeps its place in the pool until `watch` has seen it end.
-//! Each session holds an advisory lock of its own, by which it is recognized through any pooler.
+//! # Terms
+//!
+//! - **Session**: the server's side of a connection. It may outlive a connection that has timed out or
+//!   broken: behind a proxy, or waiting for a standby.
+//! - **Key**: identifies a session through any pooler. The session holds an advisory lock on it.
+//! - **Presence**: an advisory lock that all sessions of a pool share. Other nodes test it to learn
+//!   whether all of them have ended.
+//! - **Lent**: a caller holds the session as a `Connection`. `Connection::release` makes it *idle*,
+//!   ready for the next caller. Dropping the `Connection` abandons it instead.
+//! - **Abandoned**: the pool has closed the connection, but has not yet seen the session end. It counts
+//!   against the limit, as lent and idle sessions do.
+//! - **Suspect**: the session was open when another one timed out or found the server read-only. The
+//!   pool does not lend it again.
+//! - **Watcher**: the task in `watch`. It checks on its own connection which abandoned sessions have ended.
+//!
+//! # Example
+//!
+//! With a limit of 10, the watcher has one session and callers share nine. A and B are lent, and C is idle.
+//!
+//! 1. A statement on A times out, and its caller calls `discard_with_older`. The pool abandons A and C.
+//! 2. The other caller releases B. It is suspect, so the pool abandons it too.
+//! 3. `Pool::get` opens new sessions on demand, one at a time, but only up to six.
+//! 4. The watcher acquires the locks on the keys of B and C, which proves that they have ended. Callers
+//!    can now have eight sessions.
+//! 5. A is still waiting for a standby to confirm its commit. The ninth session becomes available once
+//!    A has ended. `Pool::settle` waits for that, so that ingest does not retry an insert that may
+//!    still commit.
+//!
+//! # Query plans
 //!
 //! A session plans its statements again after every three seconds of work, because a plan that was
 //! made for a nearly empty table may scan the whole table. That interval is multiplied by the
@@ -60,12 +86,13 @@ struct Shared {
     connector: Connector,
     /// Every session holds this advisory lock, shared, so others can tell when all have ended.
     presence: i64,
-    /// Without the session of `watch`.
+    /// The limit on idle, lent and abandoned sessions together. It excludes the watcher's connection.
     size: usize,
     state: Mutex<State>,
     /// Callers are served in order. Only the first waits for `changed`.
     queue: tokio::sync::Mutex<()>,
     changed: Notify,
+    /// Wakes the watcher when a session is abandoned.
     abandoned: Notify,
     notifications: Arc<Notify>,
 }
@@ -86,7 +113,7 @@ struct State {
 
 struct Session {
     client: ClientWrapper,
-    /// Of its advisory lock.
+    /// The key of the session's advisory lock.
     key: i64,
     began: Instant,
     /// When it was last lent or returned.
@@ -202,6 +229,7 @@ impl Shared {
         if state.is_closed {
             return Err(StoreError::Unavailable("it has been closed".into()));
         }
+
         while let Some(index) = state.idle.iter().position(|it| it.client.is_closed())
             && let Some(broken) = state.idle.remove(index)
         {
@@ -213,11 +241,13 @@ impl Shared {
         {
             self.abandon(state, old.key);
         }
+
         if let Some(mut session) = state.idle.pop_back() {
             session.used = Instant::now();
             state.lent += 1;
             return Ok(Some(session));
         }
+
         // A server without room for another connection may still serve those that are lent.
         if let Some((at, error)) = &state.last_failure
             && *at > asked
@@ -225,6 +255,7 @@ impl Shared {
         {
             return Err(error.clone());
         }
+
         if !state.is_connecting && state.lent + state.abandoned.len() < self.size {
             state.is_connecting = true;
             tokio::spawn(Arc::clone(self).grow());
@@ -256,6 +287,7 @@ impl Shared {
         // Queries report a broken connection.
         let task = tokio::spawn(async { drop(connection.await) });
         let (client, key) = (ClientWrapper::new(client, task), new_key());
+
         let setup = format!("{}; {NODE_SETTINGS}", self.identify(key));
         // A pooler accepts any number of clients, and makes them wait here.
         let Ok(response) = timeout(TIMEOUT, client.batch_execute(&setup)).await else {
@@ -263,6 +295,7 @@ impl Shared {
             return Err(no_response());
         };
         response?;
+
         let now = Instant::now();
         Ok(Session {
             client,
@@ -273,6 +306,7 @@ impl Shared {
         })
     }
 
+    /// The statement with which a new session locks its key and the pool's presence.
     fn identify(&self, key: i64) -> String {
         format!(
             "SELECT pg_advisory_lock({key}), pg_advisory_lock_shared({})",
@@ -294,8 +328,9 @@ impl Shared {
         }
     }
 
-    /// Whatever broke a session has probably broken the others of its time. Returns false if that is
-    /// known already.
+    /// Makes all open sessions suspect and abandons the idle ones, because the cause of one session's
+    /// failure has probably broken the others. `began` is when the failed session was opened. Does nothing
+    /// and returns false if that session was already suspect.
     fn suspect_sessions_like(&self, began: Instant) -> bool {
         let state = &mut *self.state();
         if state.suspect_before > Some(began) {
@@ -355,7 +390,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Closes it together with all older connections. Returns false if another one has already done so.
+    /// Closes this connection, and makes all sessions opened until now suspect. If this one was already
+    /// suspect, leaves the others alone and returns false.
     pub(crate) fn discard_with_older(self) -> bool {
         let began = self.session.as_ref().map(|session| session.began);
         began.is_some_and(|began| self.pool.suspect_sessions_like(began))
