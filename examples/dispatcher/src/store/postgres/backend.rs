@@ -280,6 +280,7 @@ impl Storage for Postgres {
                  SELECT * FROM changed"
             );
         }
+
         let changed = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
             let transaction = client.transaction().await?;
             if let Some(sink) = update.skip_claimed.as_ref() {
@@ -287,6 +288,7 @@ impl Storage for Postgres {
                 let lock = "SELECT FROM strict_lanes WHERE sink = $1 ORDER BY tenant FOR UPDATE";
                 transaction.execute(lock, &[&sink]).await?;
             }
+
             let changed = run(
                 transaction.client(),
                 &transaction.statement_cache,
@@ -305,6 +307,7 @@ impl Storage for Postgres {
             Ok(changed)
         });
         let changed = changed.await?;
+
         if update.to == Pending {
             self.wake(&changed)?;
         } else if update.from == Pending {

@@ -47,6 +47,7 @@ impl Batches {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut next = queue.recv().await;
         let deadline = Instant::now() + MAX_DELAY;
+
         while let Some(queued) = next {
             bytes += queued.hook.envelope.body().len();
             batch.push(queued);

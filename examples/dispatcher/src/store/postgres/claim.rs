@@ -37,6 +37,7 @@ impl Postgres {
             // Waits for running inserts, so that their preclaims are revoked too.
             drop(self.0.claiming.write().await);
         }
+
         let _claiming = self.0.claiming.read().await;
         let claimed = self.claim_all(node, claim).await;
         claimed.inspect_err(|_| self.state().claims.require_reconciliation())
@@ -47,6 +48,7 @@ impl Postgres {
         if !revoked.is_empty() {
             self.apply(&revoked).await?;
         }
+
         let mut plan = self.state().plan(node, claim);
         let searches = self.state().searches(&plan, claim);
         if !searches.is_empty() {
@@ -55,6 +57,7 @@ impl Postgres {
             let rows = NewestRow::from_rows(&rows)?;
             self.state().skip_to_newest(&mut plan, &searches, rows);
         }
+
         while !plan.reads.is_empty() {
             let basis = self.state().begin_read(&mut plan);
             let response = self.read_lanes(node, &plan, &basis).await;
@@ -64,6 +67,8 @@ impl Postgres {
             self.park_blocked(node, &mut plan, claim).await?;
             self.state().hand_out(&mut plan, claim);
         }
+
+        // Even without transitions, this releases the owned lanes that have nothing in flight.
         let unused = self.state().end_claim(plan, claim);
         self.apply(&unused).await
     }
@@ -82,6 +87,7 @@ impl Postgres {
                 ],
             )
             .await?;
+
         let rows = rows.into_iter().map(|row| {
             let index = row.try_get::<_, i64>("number")? as usize - 1;
             Ok((
@@ -104,6 +110,7 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
         return Ok(ClaimRow::Fenced);
     };
     let key = Key::new(hook, node);
+
     let mut tries = Tries::default();
     tries.attempts = row.try_get::<_, i32>("attempts")? as u32;
     tries.first_at = row
@@ -113,6 +120,7 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
     tries.grace_at = row
         .try_get::<_, Option<i64>>("grace_at")?
         .map(|at| at as u64);
+
     let replay = row.try_get("replay")?;
     let id: Option<&[u8]> = row.try_get("id")?;
     let id = id
@@ -120,6 +128,7 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
         .map(EnvelopeId::from_bytes);
     let sink = lane.sink.clone();
     let origin = Origin::from_number(row.try_get::<_, i16>("origin")?.into());
+
     Ok(match decode_envelope(row, id) {
         Ok(envelope) => ClaimRow::Found(Found {
             delivery: Delivery {

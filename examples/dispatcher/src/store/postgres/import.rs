@@ -60,12 +60,14 @@ impl Import {
         let client = connecting
             .await
             .map_err(|error| ImportError::Unusable(error.to_string()))?;
+
         let settings = "SET search_path = dispatch; SET statement_timeout = 0; SET lock_timeout = '10s';
                         SET idle_in_transaction_session_timeout = 0; SET default_transaction_isolation = 'read committed'";
         client.batch_execute(settings).await?;
         check_version(&client)
             .await
             .map_err(ImportError::Unusable)?;
+
         let import = Self(client);
         import.lock_if_empty().await?;
         let mark = "INSERT INTO features VALUES ($1, $2) ON CONFLICT DO NOTHING";
@@ -138,6 +140,7 @@ impl Import {
                 }
             }
         }
+
         if table == KEYS {
             let array =
                 |column: usize| Vec::from_iter(rows.iter().map(|row| Parameter(&row[column])));
@@ -145,12 +148,14 @@ impl Import {
             self.0.execute_raw(MERGE_KEYS, arrays).await?;
             return Ok(());
         }
+
         let list = columns.join(", ");
         let select = self
             .0
             .prepare(&format!("SELECT {list} FROM {table}"))
             .await?;
         let types = Vec::from_iter(select.columns().iter().map(|column| column.type_().clone()));
+
         let sink = self
             .0
             .copy_in(&format!("COPY {table}({list}) FROM STDIN BINARY"))

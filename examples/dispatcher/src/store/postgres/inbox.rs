@@ -40,6 +40,7 @@ pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
             last_activity = Instant::now();
         }
         drop(store);
+
         if last_activity.elapsed() < ACTIVE_PERIOD {
             // A backlog leaves at least half of the time to the application.
             sleep(

@@ -60,6 +60,7 @@ impl Postgres {
             }
             sleep(RETRY_DELAY).await;
         };
+
         let (reply, response) = oneshot::channel();
         slot.send(Queued { hook, reply });
         let (inserted, envelope) = response.await.map_err(|_| closed())??;
@@ -80,6 +81,7 @@ impl Postgres {
             if transaction.execute(delete, &[&id]).await? == 0 {
                 return Ok(None);
             }
+
             let inserted = insert
                 .run(transaction.client(), &transaction.statement_cache)
                 .await?
@@ -91,12 +93,14 @@ impl Postgres {
                             RETURNING sink, tenant, due, hook";
                 deliveries = transaction.query(mark, &[&seq, &replay]).await?;
             }
+
             match inserted {
                 Inserted::Outdated => transaction.rollback().await?,
                 _ => transaction.commit().await?,
             }
             Ok(Some((inserted, deliveries)))
         });
+
         let Some((inserted, deliveries)) = released.await? else {
             return Ok(Written::Done(None));
         };
@@ -119,6 +123,7 @@ impl Postgres {
                 origins.push(target.origin as i16);
             }
         }
+
         let [_, added] = self
             .transaction(
                 Commit::Durable,
@@ -179,6 +184,7 @@ impl Postgres {
             }
             Err(_) => {}
         }
+
         let mut retries = Vec::new();
         for hook in hooks {
             retries.push(async move {
@@ -192,6 +198,7 @@ impl Postgres {
                 Ok(inserted.await?[0])
             });
         }
+
         stream::iter(retries)
             .buffered(MAX_CONCURRENT_RETRIES)
             .collect()
@@ -214,6 +221,7 @@ impl Postgres {
             Attempt::Retry { lock_timeout } => lock_timeout,
         };
         let mut insert = Insert::new(new, self.0.encoding, lock_timeout);
+
         let mut claiming = match attempt {
             Attempt::First => {
                 // Ingest does not wait for a reconciliation.
@@ -225,6 +233,7 @@ impl Postgres {
                 None
             }
         };
+
         let started = Instant::now();
         let started_at = self.state().clock.now() - MAX_CLOCK_LEAD.as_millis() as i64;
         let mut outcome = loop {
@@ -236,6 +245,7 @@ impl Postgres {
                 Ok(outcome) => break outcome,
                 Err(error) => error,
             };
+
             let is_timeout = began.elapsed() >= QUERY_TIMEOUT;
             if let Some(_claiming) = claiming.take() {
                 self.state().doubt_preclaims();
@@ -243,6 +253,7 @@ impl Postgres {
             if !is_timeout && self.intake().fault.is_none() {
                 return Err(error);
             }
+
             // After a timeout, one more attempt follows on a new connection.
             let time_left = match is_timeout && unknown_since.is_none() {
                 true => SETTLE_TIMEOUT,
@@ -280,6 +291,7 @@ impl Postgres {
             let Inserted::New { seq: hook } = *inserted else {
                 continue;
             };
+
             self.0.backlog.add(new);
             let due = stored_at(hook);
             for (Target { sink, .. }, &is_wanted) in new.targets().iter().zip(own) {
@@ -305,6 +317,7 @@ pub(super) async fn write(shared: Weak<Shared>, batches: Arc<Batches>) {
         let Some(store) = shared.upgrade().map(Postgres) else {
             return;
         };
+
         let results = store.insert_all(&batch).await;
         let is_unavailable = |result| matches!(result, &Err(StoreError::Unavailable(_)));
         if let Some(Err(error)) = results.first()
@@ -315,6 +328,7 @@ pub(super) async fn write(shared: Weak<Shared>, batches: Arc<Batches>) {
                 tracing::error!(count, %error, "the store cannot write: hooks are rejected");
             }
         }
+
         for (Queued { hook, reply }, result) in batch.into_iter().zip(results) {
             store.intake().inserting.remove(&hook.envelope.id());
             // The caller may have gone away.

@@ -93,6 +93,7 @@ impl<'a> Insert<'a> {
     fn push(&mut self, hook: &'a NewHook, encoding: Encoding) {
         let epochs = self.epoch.into_iter().chain([hook.epoch()]);
         self.epoch = epochs.min_by_key(|epoch| epoch.number);
+
         let Self {
             hooks, deliveries, ..
         } = self;
@@ -101,6 +102,7 @@ impl<'a> Insert<'a> {
         if !hook.has_new_id {
             self.uncertain_ids.push(id.clone());
         }
+
         hooks.id.push(id);
         hooks.source.push(envelope.source_id());
         hooks.tenant.push(envelope.tenant_id());
@@ -114,6 +116,7 @@ impl<'a> Insert<'a> {
             .request
             .push(encoding.escape(&request::encode(envelope)));
         hooks.body.push(envelope.body());
+
         for Target { sink, origin } in hook.targets() {
             deliveries.origin.push(*origin as i16);
             deliveries.number.push(hooks.id.len() as i32);
@@ -165,6 +168,7 @@ impl<'a> Insert<'a> {
         let statement = statements.prepare(client, &queries::INSERT).await?;
         let known = self.find_known(client, statements).await?;
         let epoch = self.epoch.unwrap_or_default();
+
         let row = client
             .query_one(
                 &statement,
@@ -190,6 +194,7 @@ impl<'a> Insert<'a> {
                 ],
             )
             .await?;
+
         let numbers: Vec<Option<i64>> = row.try_get("hooks")?;
         let outdated: Vec<i32> = row.try_get("outdated")?;
         let inserted = hooks.id.iter().zip(numbers).zip(1..);

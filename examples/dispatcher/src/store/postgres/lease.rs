@@ -33,6 +33,7 @@ impl Postgres {
             let state = self.state();
             (state.lease.node(), state.lease.voter())
         };
+
         let renew = "WITH seen AS (UPDATE presences SET seen_at = now_ms() WHERE id = $3)
                      UPDATE nodes SET leased_until = now_ms() + $2 WHERE id = $1 AND leased_until > now_ms()";
         // With a short timeout, so that a dead connection does not use up the lease.
@@ -41,6 +42,7 @@ impl Postgres {
         });
         let renewed = renewed.await;
         self.state().lease.record_contact(renewed.is_ok());
+
         if renewed? == 0 {
             self.state().lease.end(started);
             if !self.state().claims.in_flight().is_empty() {

@@ -149,6 +149,7 @@ impl Postgres {
             early_deletions: RateLimitedLog::new(),
             jobs: tokio::sync::Mutex::default(),
         }));
+
         store.join().await.map_err(|error| error.to_string())?;
         *store.0.jobs.lock().await = store.start_jobs(queued);
         Ok(store)

@@ -26,6 +26,7 @@ pub(in crate::store) async fn observe(
             client.map_err(|error| StoreError::Unavailable(error.to_string().into()))?
         }
     };
+
     let read = async {
         let tables = "SELECT ARRAY(SELECT tablename::text FROM pg_tables WHERE schemaname = 'dispatch') AS tables";
         let tables: Vec<String> = client.query_typed(tables, &[]).await?[0].try_get("tables")?;
@@ -34,6 +35,7 @@ pub(in crate::store) async fn observe(
         }
         portable(&client.query_typed(&select(&tables).sql, &[]).await?).map(Some)
     };
+
     let reading = timeout(QUERY_TIMEOUT, read).await;
     let reading = reading.map_err(|_| no_response())??;
     *idle = Some(client);

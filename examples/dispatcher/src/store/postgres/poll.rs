@@ -80,6 +80,7 @@ impl Postgres {
         // Transactions from before the lease may not have recorded their changes.
         let has_mark = self.state().spans.has_mark_of(node);
         let is_recording = has_mark || self.await_writers("deliveries").await?;
+
         self.state().poll.begin_poll();
         let (xid, at) = previous.map(|mark| (mark.xid, mark.at)).unzip();
         let response = self
@@ -99,6 +100,7 @@ impl Postgres {
         let [mark, previous, snapshot, rows] = response?;
         state.replace_cursors(Cursor::from_rows(&rows)?, woken);
         self.0.due.notify_one();
+
         let mark = Mark {
             node,
             xid: mark[0].try_get("xid")?,
@@ -140,6 +142,7 @@ impl Postgres {
         if mark.is_empty() {
             return Ok(None);
         }
+
         state.spans.advance(&basis, [], &decode_next(&next)?);
         state.apply_changes(LaneChange::from_rows(&rows)?, woken);
         self.0.due.notify_one();

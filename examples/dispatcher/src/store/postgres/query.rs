@@ -83,11 +83,13 @@ impl Postgres {
         };
         let client = self.0.pool.get().await;
         let mut client = client.inspect_err(|_| self.intake().fault = Some(Fault::NoDatabase))?;
+
         let request = async {
             client.expire_plans(self.0.plan_lifetime).await?;
             run(&mut client).await
         };
         let response = timeout(limit, request).await;
+
         // A new connection may reach a server that accepts writes.
         let is_read_only = matches!(&response, Ok(Err(error))
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
@@ -163,6 +165,7 @@ impl Postgres {
                     });
                 }
             }
+
             // Requests are sent in the order of their first poll. After an error, COMMIT rolls back.
             let (begun, responses, committed) = join3(
                 client.batch_execute(begin),

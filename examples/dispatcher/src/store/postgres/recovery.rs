@@ -54,6 +54,7 @@ impl Postgres {
                 Reconciliation::Required => true,
             }
         };
+
         if is_due {
             self.reconcile(node).await?;
             self.state().preclaims.set_suspended(false);
@@ -76,6 +77,7 @@ impl Postgres {
                 ],
             )
             .await?;
+
         self.wake(&released)?;
         if !released.is_empty() {
             let count = released.len();
@@ -84,6 +86,7 @@ impl Postgres {
                 "released deliveries whose claim or settlement was lost"
             );
         }
+
         let is = |column| row.first().map_or(Ok(false), |row| row.try_get(column));
         if reason == Reconciliation::Required || !is("may_claim")? {
             // Deliveries may have become pending again before this node's cursors.
@@ -104,6 +107,7 @@ impl Postgres {
         if !is_steady && !contact.is_unbroken(now) {
             return Ok(());
         }
+
         // A node that has just started may have missed an outage. It takes over claims, but does
         // not decide that a vote is gone. Nor can a server that has just started show either.
         let dead = "WITH lapsed AS (
@@ -120,6 +124,7 @@ impl Postgres {
                 );
             }
         }
+
         self.release_sessionless_claims().await
     }
 
@@ -133,6 +138,7 @@ impl Postgres {
         let rows = self
             .query(sessionless, &[&self.0.pool.presence(), &LEASE_MS])
             .await;
+
         let before = self.state().lease.take_sessionless();
         for row in rows? {
             let node = row.try_get("id")?;
@@ -141,6 +147,7 @@ impl Postgres {
             if since.elapsed() < RECONNECT_TIME {
                 continue;
             }
+
             let (release, node) = (&queries::RELEASE_UNORDERED, [&node as _]);
             let queries = [Query::new(LOCK_NODE, &node), Query::new(release, &node)];
             let [_, released] = self.transaction(Commit::Asynchronous, queries).await?;

@@ -113,6 +113,7 @@ impl Postgres {
         );
         // The store's clock is corrected now and then.
         exchange.origin.follow(Moment::new(now));
+
         let mut own = NodeReport::new();
         for sink in self.own_report(dispatcher).iter() {
             let pending = pending.get(&sink.name).unwrap_or(&idle);
@@ -124,6 +125,7 @@ impl Postgres {
                 own.insert(Arc::clone(&sink.name), report);
             }
         }
+
         self.publish(exchange, &own, dispatcher.is_paused()).await?;
         dispatcher.share_rates(self.divide_rates(exchange, &own).await?);
         self.apply_resumes(exchange, dispatcher).await
@@ -172,11 +174,13 @@ impl Postgres {
                 rows.insert(Subject { sink, tenant }, self.0.encoding.escape(&text));
             }
         }
+
         for (sink, sample) in self.0.recorder.samples() {
             let text = self.0.encoding.escape(&json(&sample));
             let tenant = SAMPLE.into();
             rows.insert(Subject { sink, tenant }, text);
         }
+
         let mut notes = self.0.recorder.notes().clone();
         let filtered = self.0.routing.all_filtered([]).sources.into_iter();
         notes.filtered_sources = filtered.take(Notes::MAX_NAMES).collect();
@@ -188,6 +192,7 @@ impl Postgres {
                 self.0.encoding.escape(&json(&notes)),
             );
         }
+
         let (node, process) = {
             let state = self.state();
             (state.lease.node(), state.lease.process())
@@ -197,6 +202,7 @@ impl Postgres {
         if !is_known {
             exchange.published.clear();
         }
+
         let published = &exchange.published;
         let gone = Vec::from_iter(published.keys().filter(|lane| !rows.contains_key(lane)));
         let changed = rows
@@ -215,6 +221,7 @@ impl Postgres {
             )
             .await?;
         }
+
         (exchange.node, exchange.published) = (Some(node), rows);
         Ok(())
     }
@@ -228,10 +235,12 @@ impl Postgres {
                 exchange.rate_uses.insert(key, since);
             }
         }
+
         let mut shares = self.equal_shares();
         if exchange.rate_uses.is_empty() {
             return Ok(shares);
         }
+
         let (others, now) = (self.read_reports(false).await?, self.now());
         let users = count_users(&others, now, |name| self.sinks().id(name));
         for ((sink, tenant), since) in &exchange.rate_uses {
@@ -249,6 +258,7 @@ impl Postgres {
             let state = self.state();
             (state.lease.node(), state.lease.process())
         };
+
         let mut peers = BTreeMap::<_, NodeReport>::new();
         for row in self.query(PEERS, &[&node, &with_lanes]).await? {
             let sink = Arc::from(row.try_get::<_, &str>("sink")?);

@@ -86,6 +86,7 @@ impl Postgres {
         if bytes <= keep_bytes {
             return Ok(false);
         }
+
         let sql = "SELECT deleted, has_more FROM delete_hooks(now_ms() + 1, $1, $2)";
         let excess = bytes - keep_bytes;
         let row = &self.long_query(sql, &[&self.keep_ms(), &excess]).await?[0];
@@ -96,6 +97,7 @@ impl Postgres {
             deleted =
                 self.long_query(sql, &[&self.keep_ms(), &excess]).await?[0].try_get("deleted")?;
         }
+
         counter!("ankusa_store_deleted_early_total").increment(deleted as u64);
         if deleted > 0 && self.0.early_deletions.due().is_some() {
             tracing::warn!(

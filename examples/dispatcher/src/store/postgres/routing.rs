@@ -62,6 +62,7 @@ impl RouteStore for Postgres {
         if starts.is_empty() {
             return Ok(());
         }
+
         let (starts, basis) = (json(&starts), json(&Basis::default()));
         let rows = self.query(&queries::NEXT, &[&starts, &basis]).await?;
         let mut state = self.state();

@@ -110,6 +110,7 @@ async fn migrate(client: &mut Client, roles: Roles<'_>) -> Result<i64, InstallEr
             step.apply(client, roles).await?;
         }
     }
+
     let (transaction, version) = begin(client).await?;
     privileges::apply(&transaction, roles).await?;
     // Its locks are shared, so no other session queues behind them.
@@ -209,6 +210,7 @@ async fn create_schema(transaction: &Transaction<'_>) -> Result<(), InstallError
                         WHERE refclassid = 'pg_namespace'::regclass AND refobjid = to_regnamespace('dispatch')
                             AND deptype = 'n') AS object";
     let database = &transaction.query_typed(inspect, &[]).await?[0];
+
     let encoding: String = database.try_get("encoding")?;
     // SQL_ASCII stores UTF-8 unchanged.
     if !matches!(&*encoding, "UTF8" | "SQL_ASCII") {
@@ -217,6 +219,7 @@ async fn create_schema(transaction: &Transaction<'_>) -> Result<(), InstallError
     if let Some(object) = database.try_get("object")? {
         return Err(InstallError::ForeignObject(object));
     }
+
     // IF NOT EXISTS would require CREATE on the database even if the schema exists.
     if !database.try_get::<_, bool>("has_schema")? {
         transaction.batch_execute("CREATE SCHEMA dispatch").await?;

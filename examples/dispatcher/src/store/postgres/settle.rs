@@ -3,6 +3,8 @@
 //! Successful deliveries share one settlement every 50 ms, and those that are not yet settled are
 //! sent again after a crash. A node settles sooner after a failure, after a claim from the
 //! database, while it has an ordered delivery in flight, and when it is near a limit on its claims.
+//!
+//! `store/claim/mod.rs` defines the terms, and follows one delivery from its claim to its settlement.
 
 use std::collections::HashSet;
 
@@ -180,6 +182,7 @@ impl Postgres {
                 .collect::<HashSet<_>>(),
         );
         let has_orphans = transitions.iter().any(|transition| !transition.is_replaced);
+
         let [_, _, taken, moved, _] = self
             .transaction(
                 // Closing the transfer or deleting the marker makes this durable.
@@ -194,6 +197,7 @@ impl Postgres {
                 ],
             )
             .await?;
+
         self.wake(&moved)?;
         taken.iter().map(|row| Ok(row.try_get("hook")?)).collect()
     }
@@ -204,6 +208,7 @@ impl Postgres {
         if transitions.is_empty() && owned.released.is_empty() {
             return Ok(());
         }
+
         // One statement settles all, because its trigger locks the strict lanes in a fixed order.
         let is_plain = |transition| DeliveredColumns::can_hold(transition, owned.node);
         let (plain, mixed) = match transitions.iter().all(is_plain) {
@@ -213,6 +218,7 @@ impl Postgres {
         let delivered = DeliveredColumns::new(plain, self.0.encoding);
         let settlement = |transition| Settlement::new(transition, self.0.encoding);
         let settlements = json(&mixed.iter().map(settlement).collect::<Vec<_>>());
+
         let has_moves = transitions.iter().any(Transition::is_move);
         let has_annotations = transitions
             .iter()
@@ -221,6 +227,7 @@ impl Postgres {
             true => Commit::Asynchronous,
             false => Commit::Durable,
         };
+
         let [_, moved, pending, _, _, _, next] = self
             .transaction(
                 commit,
@@ -247,17 +254,20 @@ impl Postgres {
                     Query::new(ANNOTATE_HOOKS, &[&settlements]).only_if(has_annotations),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),
+                    // Last, because its snapshot may count this transaction's writes as seen.
                     Query::new(&queries::NEXT, &[&json(&owned.starts), &json(&owned.basis)])
                         .only_if(!owned.starts.is_empty()),
                 ],
             )
             .await?;
+
         self.wake(&moved)?;
         let (pending, next) = (Cursor::from_rows(&pending)?, decode_next(&next)?);
         let mut state = self.state();
         if state.end_settlement(&owned, transitions, pending, next) {
             self.0.due.notify_one();
         }
+
         let now = state.clock.now();
         for transition in transitions.iter().filter(|it| !it.is_move()) {
             self.record(transition, now);

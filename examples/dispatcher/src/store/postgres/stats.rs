@@ -65,6 +65,7 @@ impl Postgres {
                     false => pauses.sinks.insert(SinkId::from_text(name), at),
                 };
             }
+
             let mut state = self.state();
             // A change that this node made during the query may be newer than the result.
             if *state.lanes.pauses() != before {
@@ -91,6 +92,7 @@ impl Postgres {
                 ],
             )
             .await?;
+
         let now = Reading {
             server_started_at: reading[0].try_get("server_started_at")?,
             at: reading[0].try_get("now")?,
@@ -100,6 +102,7 @@ impl Postgres {
         let errors = self.query(errors, &[&changes.errors_since]).await?;
         let tallies = &queries::TALLIES;
         let tallies = self.long_query(tallies, &[&changes.after_revision]).await?;
+
         self.totals()
             .apply(now, &tallies, &errors, reading[0].try_get("enqueued")?)?;
         self.replace_stats();

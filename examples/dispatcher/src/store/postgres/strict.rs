@@ -31,6 +31,7 @@ impl Postgres {
         if entries.is_empty() {
             return Ok(());
         }
+
         for entry in &mut entries {
             entry.key = self.0.encoding.escape(&entry.key);
         }

@@ -92,6 +92,7 @@ impl Totals {
             changed.entry(sink).or_default().add(row)?;
             revision = revision.max(row.try_get::<_, Option<i64>>("revision")?);
         }
+
         if !self.is_continued_by(now) {
             *self = Self::default();
         }
@@ -103,6 +104,7 @@ impl Totals {
         self.sinks.extend(changed);
         self.revision = self.revision.max(revision.unwrap_or(0));
         (self.read, self.enqueued) = (now, enqueued);
+
         self.counts = Counts {
             pending: enqueued,
             ..Counts::default()
