@@ -49,11 +49,13 @@ pub(super) fn scan(db: &Connection) -> rusqlite::Result<bool> {
             i64::MAX
         }
     };
+
     let transaction = db.unchecked_transaction()?;
     let advance = "UPDATE backlog_scan SET unmeasured_to = coalesce(
                        (SELECT hook - 1 FROM deliveries WHERE hook <= ?1 ORDER BY hook DESC LIMIT 1 OFFSET ?2), 0)";
     execute(db, advance, [last, SCAN_BATCH])?;
     let rest = unmeasured_to(db)?.unwrap_or(0);
+
     let (size, is_counted) = (delivery_size("d"), is_of_current_tenant("d"));
     let is_backlog = is_backlog("d");
     let add = format!(

@@ -100,15 +100,18 @@ pub(crate) fn restore(
     let target = resolve(store).map_err(at(store))?;
     let lock = open::lock(&target).map_err(at(store))?;
     adopt_owner(&lock, &target).map_err(at(store))?;
+
     let snapshot = Snapshot::take(backup, &target)?;
     adopt_owner(snapshot.file.as_file(), &target).map_err(at(store))?;
     let restored = definitions_in(snapshot.file.path()).map_err(at(backup))?;
     check_keys(backup, &restored.key_ids, keys)?;
+
     // A corrupt store is a common reason to restore, so this failure is only reported.
     let undone = match target.exists() {
         true => compare(&target, snapshot.file.path(), keys).map_err(at(store)),
         false => Ok(Undone::default()),
     };
+
     let previous = sibling(&target, &format!("{REPLACED}{now_ms}"));
     // The log must go too: SQLite would apply it to the restored file, and corrupt that.
     for suffix in ["-shm", "-wal", ""] {
@@ -117,6 +120,7 @@ pub(crate) fn restore(
             fs::rename(&file, sibling(&previous, suffix)).map_err(at(&file))?;
         }
     }
+
     Ok(Restored {
         contents: snapshot.publish(&target).map_err(at(store))?,
         previous: previous.exists().then_some(previous),
@@ -235,6 +239,7 @@ fn verify(path: &Path) -> Result<Contents, FileError> {
     if verdict != "ok" {
         return Err(FileError::Corrupt(verdict));
     }
+
     let count = |from: &str| {
         db.query_row(&format!("SELECT count(*) FROM {from}"), [], |row| {
             row.get(0)

@@ -120,11 +120,13 @@ impl Writer {
             unkeyed: Vec::new(),
             error: None,
         };
+
         self.claim_lanes(claim, &mut round);
         if !round.unkeyed.is_empty() {
             self.transact(|writer, _| writer.assign_keys(claim, &round))?;
             self.claim_lanes(claim, &mut round);
         }
+
         if round.claimed >= MAX_PER_CLAIM || !round.unkeyed.is_empty() {
             self.shared.due.notify_one();
         }
@@ -148,6 +150,7 @@ impl Writer {
                     round.error = Some(error);
                 }
             }
+
             if round.claimed == before || round.claimed >= MAX_PER_CLAIM {
                 let next = next.into_iter().chain(round.next_due).min();
                 return self.shared.set_next_due(next.map(|due| due - round.now));
@@ -174,6 +177,7 @@ impl Writer {
         let (start, turn) = newest
             .last()
             .map_or((first, turn), |start| (*start, newest.len()));
+
         let mut statement = self.db.prepare_cached(&LANE)?;
         let from = params![sink, tenant, start.due, start.hook];
         for row in statement.query_map(from, PendingRow::decode)? {
@@ -183,6 +187,7 @@ impl Writer {
             {
                 continue;
             }
+
             next = Some(row.place());
             if row.due > round.now {
                 round.next_due = Some(round.next_due.map_or(row.due, |due| due.min(row.due)));
@@ -195,6 +200,7 @@ impl Writer {
                 round.unkeyed.push((lane.clone(), row.place()));
                 break;
             }
+
             next = None;
             row.tries = self.shared.clock.to_steady(row.tries);
             let envelope = match self.fresh.take(row.hook) {
@@ -211,9 +217,11 @@ impl Writer {
             }
         }
         drop(statement);
+
         let next = if start == first { next } else { Some(first) };
         self.lanes.served(lane, claimed, next);
         round.claimed += claimed;
+
         for (row, cause) in unreadable {
             if let Err(error) = self.dead_letter_corrupt(lane, row, cause) {
                 round.error = Some(error);
@@ -233,6 +241,7 @@ impl Writer {
         let skip = self.lanes.searches.skip(lane, now);
         let mut statement = self.db.prepare_cached(&NEWEST)?;
         let (mut run, mut retries) = (Vec::new(), 0);
+
         for part in [
             params![sink, tenant, skip.last_due, now, i64::MAX],
             params![sink, tenant, i64::MIN, skip.first.due, skip.first.hook],
@@ -271,6 +280,7 @@ impl Writer {
             let mut statement = self.db.prepare_cached(&LANE)?;
             let from = params![sink, tenant, first.due, first.hook];
             let rows = statement.query_map(from, PendingRow::decode)?.take(share);
+
             let mut bytes = 0;
             for row in rows.collect::<rusqlite::Result<Vec<_>>>()? {
                 if row.due > round.now || bytes > MAX_KEYED_BYTES / round.unkeyed.len() {
@@ -280,6 +290,7 @@ impl Writer {
                 if is_claimed || self.is_in_key_queue(row.hook, sink)? {
                     continue;
                 }
+
                 let envelope = read_hook(&self.db, row.hook)?.ok();
                 bytes += envelope.as_ref().map_or(0, |hook| hook.body().len());
                 // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
@@ -373,6 +384,7 @@ fn read_hook(db: &Connection, hook: i64) -> rusqlite::Result<Result<Envelope, St
         };
         Ok(request::decode(id, row.get(1)?, row.get(2)?, request, body).map_err(str::to_owned))
     });
+
     match read {
         Ok(decoded) => Ok(decoded),
         Err(error @ rusqlite::Error::SqliteFailure(..))

@@ -85,11 +85,13 @@ impl Sqlite {
         if inline_max == 0 {
             return Ok(());
         }
+
         if !is_counted {
             // Once hooks have filled the disk, it has no room to convert the store to incremental
             // vacuum. The periodic job repeats this step, and reports a failure.
             self.call(|writer| Ok(release_pages(writer).ok())).await?;
         }
+
         let mut scanned = space.scanned.lock().await;
         let mut state = State {
             inline_max,
@@ -99,6 +101,7 @@ impl Sqlite {
         if scanned.as_ref() == Some(&state) {
             return Ok(());
         }
+
         // This also waits for the hooks that `state` counts to be written.
         let owed = state.owed;
         let bound = self
@@ -110,6 +113,7 @@ impl Sqlite {
             Some(bound) => bound,
             None => first(&self.read(unwritten(inline_max)).await?, "bytes")?.unwrap_or(0),
         };
+
         space.owed.fetch_add(owed - state.owed, Relaxed);
         state.owed = owed;
         *scanned = bound.is_none().then_some(state);
@@ -158,6 +162,7 @@ pub(super) fn release_pages(writer: &mut Writer) -> Result<bool, Box<dyn Error>>
     let Ok(_no_rewrite) = writer.shared.last_rewrite.try_lock() else {
         return Ok(false);
     };
+
     let (db, status) = (&writer.db, disk.status(&writer.db, Some(owed))?);
     if pragma(db, "auto_vacuum")? == 0 {
         // It makes one temporary copy, and another in the log.
@@ -172,6 +177,7 @@ pub(super) fn release_pages(writer: &mut Writer) -> Result<bool, Box<dyn Error>>
     } else {
         return Ok(false);
     }
+
     // The file shrinks at a checkpoint.
     db.pragma(None, "wal_checkpoint", "PASSIVE", |_| Ok(()))?;
     Ok(true)

@@ -29,6 +29,7 @@ pub(super) fn follow(writer: &mut Writer, started_after: i64) {
     let Some(step_ms) = writer.shared.clock.pending_step() else {
         return;
     };
+
     if step_ms >= MIN_DISCOUNTED_MS {
         let now = writer.now();
         let after = started_after.max(writer.last_hook - MAX_KEYS);
@@ -42,6 +43,7 @@ pub(super) fn follow(writer: &mut Writer, started_after: i64) {
         }
         writer.retention.discount(now..now + step_ms);
     }
+
     writer.shared.clock.step(step_ms);
     tracing::warn!(
         step_ms,

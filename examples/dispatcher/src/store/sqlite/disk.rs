@@ -101,10 +101,12 @@ impl Disk {
                 needs_free_pages: false,
             });
         }
+
         let disk = rustix::fs::statvfs(&self.database.path)?;
         let free = disk.f_bavail * disk.f_frsize;
         metrics::gauge!("ankusa_disk_free_bytes").set(free as f64);
         let free = free.saturating_sub(self.pending_growth(db)?);
+
         let capacity = disk.f_blocks * disk.f_frsize;
         let reserve = RESERVE.min(capacity / 20);
         // The log grows to half its limit, and must not do so at the expense of the bodies.
@@ -113,11 +115,13 @@ impl Disk {
             owed + (WAL_LIMIT / 2).min(capacity / 8).saturating_sub(wal)
         });
         let unpromised = free.saturating_sub(promised);
+
         let free_pages = pragma(db, "freelist_count");
         let reusable = free_pages.and_then(|pages| Ok(pages * pragma(db, "page_size")?));
         // Free pages are of no use unless the write-ahead log has space too.
         let reusable = reusable.ok().filter(|_| unpromised > reserve / 8);
         let usable = unpromised + reusable.unwrap_or_default() as u64;
+
         Ok(DiskStatus {
             fault: (usable < reserve).then_some(DiskFault::NoSpace),
             available: usable.saturating_sub(reserve),

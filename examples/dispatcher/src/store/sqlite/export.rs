@@ -102,6 +102,7 @@ impl Export {
         db.execute_batch("PRAGMA synchronous = OFF")?;
         set_back(&db, present)?;
         db.execute_batch(&format!("{RENUMBER}; {}", merge_keys()))?;
+
         let mut tables = Vec::new();
         for name in TABLES {
             let mut columns =
@@ -115,6 +116,7 @@ impl Export {
                 })?,
             });
         }
+
         let last = "SELECT coalesce(max(new), 0) >> 20 FROM numbers";
         let last_accepted_at = db.query_row(last, [], |row| row.get(0))?;
         Ok(Self {
@@ -145,6 +147,7 @@ impl Export {
         let size = if is_hooks { "body_size" } else { "NULL" };
         let sql = format!("SELECT {columns}, {size} FROM {}", table.name);
         let body = table.columns.iter().position(|name| name == "body");
+
         let mut statement = self.db.prepare(&sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {

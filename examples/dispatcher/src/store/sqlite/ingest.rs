@@ -69,6 +69,7 @@ impl Writer {
         if let Some(original) = self.register_key(&hook, seq, now)? {
             return self.duplicate(&hook, original, effects);
         }
+
         let sql = "INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body, body_size)
                    VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)
                    ON CONFLICT(id) DO NOTHING";
@@ -87,6 +88,7 @@ impl Writer {
             return self.duplicate(&hook, id, effects);
         }
         self.last_hook = seq;
+
         let tenant = envelope.tenant_id().unwrap_or_default();
         self.add_deliveries(
             hook.targets(),
@@ -98,6 +100,7 @@ impl Writer {
             replay,
             effects,
         )?;
+
         self.shared.backlog.add(&hook);
         effects.fresh.push((seq, hook.envelope));
         Ok(Kept::New)
@@ -138,6 +141,7 @@ impl Writer {
             // A dedupe key may outlive its hook.
             return Ok(Kept::Repeat(original));
         };
+
         let now = self.now();
         let sinks = match hook.adds_sinks {
             true => Vec::from_iter(hook.targets().iter().map(|target| Some(&target.sink))),
@@ -153,6 +157,7 @@ impl Writer {
                 self.update(Update::requeue(state, &condition, values), effects)?;
             }
         }
+
         if hook.adds_sinks
             && self.add_deliveries(
                 hook.targets(),
@@ -182,12 +187,14 @@ impl Writer {
         let Some(StoredHook { seq, tenant }) = self.find(*hook)?.filter(|_| !is_stopped) else {
             return Ok(0);
         };
+
         let place = Place {
             due: self.now(),
             hook: seq,
         };
         let sql = "SELECT 1 FROM deliveries WHERE hook = ?1 AND replay = ?2";
         let is_counted = self.db.prepare_cached(sql)?.exists(params![seq, replay])?;
+
         let mut added = 0;
         for target in targets {
             let one = std::slice::from_ref(target);
@@ -203,6 +210,7 @@ impl Writer {
                 )?;
             }
         }
+
         if added > 0 && !is_counted {
             execute(
                 &self.db,
@@ -230,6 +238,7 @@ impl Writer {
                 effects,
             )?;
         }
+
         if revived > 0 {
             let sql = format!(
                 "UPDATE deliveries SET origin = iif(?3 = {Directed} AND origin <> {Directed}, {Returned}, ?3)

@@ -37,6 +37,7 @@ impl Writer {
                 .exists(params![sink, tenant, key, hook]);
             older.map(|exists| !exists)
         };
+
         let blocked = match head.optional()? {
             Some(head) if head > hook && !is_replayed && !is_claimed(head) && is_oldest()? => {
                 let sql = "UPDATE key_queue SET is_head = 0 WHERE hook = ?1 AND sink = ?2";
@@ -45,6 +46,7 @@ impl Writer {
             }
             head => head.and(Some(hook)),
         };
+
         let sql = "INSERT INTO key_queue VALUES(?1, ?2, ?3, ?4, ?5, ?6)";
         execute(
             &self.db,
@@ -68,6 +70,7 @@ impl Writer {
         if !self.is_in_key_queue(hook, sink)? {
             return Ok(());
         }
+
         let mut successor = self.db.prepare_cached(
             "SELECT next.hook, next.tenant, next.due
              FROM key_queue own JOIN key_queue next INDEXED BY key_followers USING (sink, tenant, key)
@@ -85,8 +88,10 @@ impl Writer {
             }
             None => None,
         };
+
         let sql = "DELETE FROM key_queue WHERE hook = ?1 AND sink = ?2";
         execute(&self.db, sql, params![hook, sink])?;
+
         if let Some(Place { due, hook: next }) = next {
             let sql = "UPDATE key_queue SET is_head = 1 WHERE hook = ?1 AND sink = ?2";
             execute(&self.db, sql, params![next, sink])?;

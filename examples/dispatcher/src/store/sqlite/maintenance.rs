@@ -77,6 +77,7 @@ impl Maintenance {
     /// Runs the jobs that are due, and returns the time until the next one is.
     pub(super) fn run(&mut self, writer: &mut Writer) -> Duration {
         clock_steps::follow(writer, self.started_after);
+
         let start = Instant::now();
         let mut next_batch = None;
         for job in self.jobs.iter_mut().filter(|job| job.due <= start) {
@@ -89,10 +90,12 @@ impl Maintenance {
                 next_batch = Some(job.due);
             }
         }
+
         // Unfinished jobs share half of the thread's time, which outpaces any ingest in the other half.
         for job in self.jobs.iter_mut().filter(|job| job.runner.has_more()) {
             job.due = next_batch.unwrap_or(job.due);
         }
+
         match writer
             .keys
             .merge(&writer.db, writer.last_hook, writer.now())
@@ -101,6 +104,7 @@ impl Maintenance {
             Ok(()) => {}
             Err(error) => writer.shared.record_failure("dedupe_keys", &error),
         }
+
         let next = self.jobs.iter().map(|job| job.due).min();
         next.unwrap_or(start)
             .saturating_duration_since(Instant::now())

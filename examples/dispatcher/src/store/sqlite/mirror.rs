@@ -47,11 +47,13 @@ impl Table {
             db.execute_batch(&format!("{delete}; {insert}"))?;
             return Ok(true);
         }
+
         // One row at a time: for `(…) IN (SELECT …)`, SQLite scans the whole table.
         let next = format!("FROM changed_{name} ORDER BY rowid LIMIT 1");
         let [delete, insert] =
             [delete, insert].map(|sql| format!("{sql} WHERE ({key}) = (SELECT {key} {next})"));
         let forget = format!("DELETE FROM changed_{name} WHERE rowid = (SELECT rowid {next})");
+
         let mut has_next = db.prepare(&format!("SELECT 1 {next}"))?;
         while has_next.exists([])? {
             for sql in [&delete, &insert, &forget] {
@@ -102,6 +104,7 @@ pub(super) fn stop_log(db: &Connection) -> rusqlite::Result<()> {
 /// error, the copy must be discarded.
 pub(super) fn catch_up(db: &Connection, copy: &Path, deadline: Instant) -> rusqlite::Result<bool> {
     db.execute("ATTACH ?1 AS mirror", [copy.to_string_lossy()])?;
+
     let apply = || {
         // The rows that triggers have written are in the log themselves.
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
@@ -115,6 +118,7 @@ pub(super) fn catch_up(db: &Connection, copy: &Path, deadline: Instant) -> rusql
         Ok(is_current)
     };
     let applied = apply();
+
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
     db.execute_batch("DETACH mirror")?;
     applied

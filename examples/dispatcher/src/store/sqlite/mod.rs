@@ -186,6 +186,7 @@ impl Sqlite {
         path.as_deref().map(open::remove_copy).transpose()?;
         let db = open::read_write(path.as_deref())?;
         let disk = path.as_deref().map(Disk::new).transpose()?;
+
         let last = "SELECT seq, kept_at FROM hooks ORDER BY seq DESC LIMIT 1";
         let last = db.query_row(last, [], |row| Ok((row.get(0)?, row.get(1)?)));
         let (last_hook, kept_at) = last.optional()?.unwrap_or_default();
@@ -200,6 +201,7 @@ impl Sqlite {
         });
         let writer = Writer::new(db, disk, settings, Arc::clone(&shared), last_hook, lock)?;
         maintenance::refresh_backlog(&writer).map_err(std::io::Error::other)?;
+
         let mut maintenance = Maintenance::new(writer.last_hook);
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
@@ -222,6 +224,7 @@ impl Sqlite {
             let fault = self.shared.disk_fault().unwrap_or(DiskFault::NoSpace);
             StoreError::Unavailable(fault.to_string().into())
         };
+
         let sizes = Vec::from_iter(hooks.iter().map(|hook| hook.envelope.body().len()));
         let queued = Queued::add(&self.shared, hooks.len())?;
         let mut placed = Vec::with_capacity(hooks.len());
@@ -229,6 +232,7 @@ impl Sqlite {
             let hook = Router::new(self).place(hook).await?;
             placed.push(EncodedHook::new(hook, self.shared.path.is_none()).await);
         }
+
         // Nothing is awaited between this and the write, or a scan would erase the reservation.
         let in_folder = self.shared.claim_space.reserve(&sizes);
         let bytes = sizes.iter().map(|size| size + HOOK_BYTES).sum::<usize>() as i64;
@@ -236,6 +240,7 @@ impl Sqlite {
         if self.shared.space.fetch_sub(bytes, Ordering::Relaxed) < bytes {
             return Err(no_space());
         }
+
         self.commit(move |writer, effects| {
             drop(queued);
             let kept = placed

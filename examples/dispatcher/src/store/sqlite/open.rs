@@ -97,6 +97,7 @@ pub(super) fn read_write(path: Option<&Path>) -> Result<Connection, FileError> {
             "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -32768;"
         }
     };
+
     let unnamed = if has_temporary_folder() {
         ""
     } else {
@@ -109,10 +110,12 @@ pub(super) fn read_write(path: Option<&Path>) -> Result<Connection, FileError> {
     if path.is_some() && journal != "wal" {
         return Err(FileError::NoWal);
     }
+
     // Otherwise SQLite plans some statements again whenever their parameters change.
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     db.pragma_update(None, "journal_size_limit", WAL_LIMIT as i64)?;
     choose_temp_store(&db)?;
+
     for migration in MIGRATIONS.iter().skip(version(&db)? as usize) {
         db.execute_batch(&format!("BEGIN IMMEDIATE; {migration} COMMIT;"))?;
     }

@@ -120,6 +120,7 @@ impl Retention {
         let mut swept = self.swept;
         let (mut deleted_early, mut cause) = (0, "");
         let has_more_entries = self.expire_ledger(db, expired_until)?;
+
         let is_more = loop {
             let Some(batch) = self.next_batch(db, swept, expired_until)? else {
                 let Some(pressure) = self.pressure(db)? else {
@@ -134,6 +135,7 @@ impl Retention {
                     false => continue,
                 }
             };
+
             if batch.pressure.is_some() {
                 spare_filtered(db, batch)?;
             }
@@ -144,6 +146,7 @@ impl Retention {
                 deleted_early += deleted;
                 cause = pressure.cause;
             }
+
             match batch.last <= swept {
                 true => _ = execute(db, "DELETE FROM revisits WHERE hook = ?1", [batch.last])?,
                 false => swept = batch.last,
@@ -152,11 +155,13 @@ impl Retention {
                 break true;
             }
         };
+
         if swept != self.swept {
             execute(db, "UPDATE retention SET swept = ?1", [swept])?;
         }
         transaction.commit()?;
         self.swept = swept;
+
         counter!("ankusa_store_deleted_early_total").increment(deleted_early);
         if deleted_early > 0 && self.early_deletions.due().is_some() {
             tracing::warn!("deleting hooks before store.keep has passed: {cause}");
@@ -196,6 +201,7 @@ impl Retention {
         let Some((hook, is_undelivered)) = oldest.optional()? else {
             return Ok(false);
         };
+
         if is_undelivered {
             // Only its sender can still recover it.
             dedupe::release(db, hook)?;
@@ -221,6 +227,7 @@ impl Retention {
             last: revisit.unwrap_or(after),
             pressure: None,
         };
+
         let mut hooks = db.prepare_cached(
             "SELECT seq, kept_at, octet_length(request) + octet_length(body) FROM hooks
              WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
@@ -243,6 +250,7 @@ impl Retention {
                 // With its deliveries and indexes, a hook frees up to about twice its size.
                 max_bytes = max_bytes.min(pressure.excess_bytes / 2);
             }
+
             batch.last = seq;
             count += 1;
             bytes += u64::from(size);
@@ -283,6 +291,7 @@ impl Retention {
             Origin::Directed as i64,
         ];
         let undelivered = select.query_map(values, |row| <(i64, bool)>::try_from(row))?;
+
         let (mut after, mut deleted) = (batch.after, 0);
         for (hook, is_finished) in undelivered.collect::<rusqlite::Result<Vec<_>>>()? {
             if is_finished {
@@ -306,6 +315,7 @@ impl Retention {
         if after == last {
             return Ok(0);
         }
+
         // A message in a queue may still refer to the body, however early or late the hook goes.
         // The cast saturates.
         let sql = "UPDATE claims SET gone_at = max(?3, CAST(?4 + (
@@ -313,6 +323,7 @@ impl Retention {
                    ) AS INTEGER))
                    FROM hooks h WHERE h.seq > ?1 AND h.seq <= ?2 AND claims.hook = +h.id";
         execute(db, sql, params![after, last, now, self.keep_ms])?;
+
         let range = [after, last];
         execute(
             db,

@@ -71,6 +71,7 @@ impl Sqlite {
         let Some(path) = self.shared.path.clone() else {
             return Ok(());
         };
+
         let (store, requested) = (self.clone(), Instant::now());
         // A task, so that it cleans up even if the caller goes away.
         let task = tokio::spawn(async move {
@@ -78,6 +79,7 @@ impl Sqlite {
             if last_start.is_some_and(|start| start > requested) {
                 return Ok(());
             }
+
             let start = Instant::now();
             let result = store.copy_and_replace(&path).await;
             match result {
@@ -112,6 +114,7 @@ impl Sqlite {
                     false => Ok(None),
                 }
             });
+
             match replaced.await {
                 // Closing frees the old file, which takes a while if it is large.
                 Ok(Some(old)) => return Ok(spawn_blocking(move || drop(old)).await?),
@@ -176,10 +179,13 @@ fn replace(writer: &mut Writer, path: &Path) -> Result<Connection> {
     File::open(&copy)?.sync_all()?;
     let directory = File::open(path.parent().unwrap_or(path))?;
     remove_wal(&writer.db)?;
+
     // A write on this connection would be lost from here on.
     writer.db.pragma_update(None, "query_only", true)?;
     // After a power failure, the old log must not reappear beside the new file.
     let renamed = directory.sync_all().and_then(|()| fs::rename(copy, path));
+
+    // Also after a failed rename, because the old connection can no longer write.
     let reopen = || {
         directory.sync_all()?;
         Ok((open::read_write(Some(path))?, Disk::new(path)?))

@@ -156,10 +156,12 @@ impl Writer {
         if change.is_release() || (change.is_move() && self.reroute(&change, claimed, effects)?) {
             return Ok(());
         }
+
         self.save(&change, due)?;
         if let Some(failure) = &change.failure {
             self.record_failure(&change, failure, now)?;
         }
+
         if let Some(replay) = change.replay.as_deref().filter(|_| state != Pending) {
             let sql =
                 "UPDATE replays SET delivered = delivered + ?2, dead = dead + ?3 WHERE id = ?1";
@@ -172,6 +174,7 @@ impl Writer {
         if state == Delivered {
             self.retention.released(&self.db, hook)?;
         }
+
         let is_scheduled = state == Pending && change.tries.attempts > 0;
         let tally = effects.sink(sink);
         tally.counts += Counts {
@@ -198,6 +201,7 @@ impl Writer {
             due: self.due_after_move(change, claimed)?,
             hook,
         };
+
         let (mut is_any_added, mut queued) = (false, 0);
         for target in &change.moved_to {
             let one = std::slice::from_ref(target);
@@ -209,6 +213,7 @@ impl Writer {
             } else {
                 continue;
             }
+
             // Otherwise discarding the successor would hide the hook from replays of delivered ones.
             let inherit = "UPDATE deliveries SET delivered_at = old.delivered_at
                            FROM (SELECT delivered_at FROM deliveries WHERE hook = ?1 AND sink = ?2 AND delivered_at IS NOT NULL) old
@@ -219,12 +224,14 @@ impl Writer {
                 params![hook, change.sink, target.sink, Pending as i64],
             )?;
         }
+
         if !is_any_added {
             if !change.is_replaced {
                 return Ok(false);
             }
             self.retention.released(&self.db, hook)?;
         }
+
         if let Some(replay) = replay.filter(|_| queued != 1 && !change.moved_to.is_empty()) {
             // It has split or merged, and each delivery of the replay will count as delivered or dead.
             let sql = format!(
@@ -232,6 +239,7 @@ impl Writer {
             );
             execute(&self.db, &sql, params![replay, queued - 1])?;
         }
+
         if let Some(successors) = change.successors() {
             let sql = "INSERT OR IGNORE INTO reroutes(hook, sink, at, successors, delivered_at)
                        SELECT hook, sink, ?3, ?4, delivered_at FROM deliveries WHERE hook = ?1 AND sink = ?2";
@@ -241,6 +249,7 @@ impl Writer {
                 params![hook, change.sink, self.now(), successors],
             )?;
         }
+
         let sql = "DELETE FROM deliveries WHERE hook = ?1 AND sink = ?2";
         execute(&self.db, sql, params![change.key.hook, change.sink])?;
         let counts = &mut effects.sink(&change.sink).counts;
@@ -335,6 +344,7 @@ impl Writer {
             failure.response.as_ref().map(|response| &response.0),
         ];
         execute(&self.db, insert, row)?;
+
         let trim = "DELETE FROM failures
                     WHERE hook = ?1 AND sink = ?2 AND (at, attempt) <= (
                         SELECT at, attempt FROM failures WHERE hook = ?1 AND sink = ?2
@@ -356,6 +366,7 @@ impl Writer {
             let _ = write!(sql, " AND (hook IN ({claimed})) IS NOT TRUE");
         }
         *sql += " RETURNING hook, sink, tenant, due, attempts";
+
         let updated = query(&self.db, &update.statement, |row| {
             Ok(Updated {
                 hook: row.get("hook")?,
@@ -365,6 +376,7 @@ impl Writer {
                 attempts: row.get("attempts")?,
             })
         })?;
+
         let (from, to) = (update.from, update.to);
         for row in &updated {
             let tally = effects.sink(&row.sink);
@@ -377,11 +389,13 @@ impl Writer {
                 effects.shortened.insert(lane);
                 self.leave_key_queue(row.hook, &row.sink, effects)?;
             }
+
             if update.is_requeue() {
                 let mark = "INSERT OR IGNORE INTO requeued VALUES(?1, ?2, ?3)";
                 execute(&self.db, mark, params![row.hook, row.sink, row.due])?;
                 effects.has_requeued = true;
             }
+
             match to {
                 Pending if row.due != BLOCKED => {
                     effects.wakes(
@@ -397,6 +411,7 @@ impl Writer {
                 Pending | Dead => {}
             }
         }
+
         for statement in &update.then {
             run(&self.db, statement)?;
         }

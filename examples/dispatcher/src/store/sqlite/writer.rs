@@ -147,6 +147,7 @@ impl Writer {
         let ended_at = "SELECT coalesce(max(last_hook), 0) FROM ended_tenants";
         let ended_at = db.query_row(ended_at, [], |row| row.get(0))?;
         let last_hook = last_hook.max(dedupe::last_seq(&db)?).max(ended_at);
+
         let keys = KeyIndex::open(&db, shared.clock.now())?;
         let mut writer = Self {
             db,
@@ -162,6 +163,7 @@ impl Writer {
             commits: histogram!("ankusa_wal_commit_duration_seconds"),
             _lock: lock,
         };
+
         writer.load_last_hour()?;
         let known = writer.known()?;
         writer.committed(known);
@@ -231,6 +233,7 @@ impl Writer {
                 dead: 0,
             };
         }
+
         let mut statement = self.db.prepare(&format!(
             "SELECT sink, count(*) AS dead FROM deliveries WHERE state = {Dead} GROUP BY sink"
         ))?;
@@ -300,6 +303,7 @@ impl Writer {
             }
             None
         });
+
         if let Some(first) = arriving.next() {
             let mut writes = vec![first];
             // Writes that arrive while earlier ones are applied share their commit.
@@ -316,12 +320,14 @@ impl Writer {
                 // Otherwise each would wait for a failure of its own, which can take seconds.
                 writes.extend(arriving);
             }
+
             let committed = committed.map_err(|error| StoreError::from(&error));
             self.is_busy = writes.len() >= BUSY_WRITES;
             for write in writes {
                 write.answer(committed.clone());
             }
         }
+
         for call in calls {
             call(self);
         }
@@ -337,9 +343,11 @@ impl Writer {
         let last_hook = self.last_hook;
         let begun = execute(&self.db, "BEGIN IMMEDIATE", []).map(drop);
         let written = begun.and_then(|()| write(self, &mut effects));
+
         let start = Instant::now();
         let written = written.and_then(|()| execute(&self.db, "COMMIT", []).map(drop));
         self.commits.record(start.elapsed());
+
         let is_failing = &self.shared.is_failing;
         is_failing.store(written.is_err(), Ordering::Relaxed);
         match &written {
@@ -372,6 +380,7 @@ impl Writer {
                 self.lanes.served(lane, 0, first);
             }
         }
+
         let accepted = Events {
             accepted: effects.fresh.len() as i64,
             ..Events::default()
@@ -385,6 +394,7 @@ impl Writer {
             *self.shared.counts() += tally.counts;
             self.shared.recorder.tally(&sink, tally, now);
         }
+
         self.shared.ended.notify_waiters();
         if effects.has_requeued {
             self.shared.routing.hasten();

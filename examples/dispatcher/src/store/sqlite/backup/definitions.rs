@@ -38,6 +38,7 @@ impl Definitions {
             db.prepare("SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?1")?
                 .exists([table])
         };
+
         let mut key_ids = Vec::new();
         if has("encryption")? {
             let sql = "SELECT key_id, previous_key_id FROM encryption";
@@ -45,6 +46,7 @@ impl Definitions {
                 db.query_row(sql, [], |row| Ok([row.get(0)?, row.get(1)?]))?;
             key_ids.extend(ids.into_iter().flatten().filter(|id| id != PLAINTEXT));
         }
+
         let mut specs = BTreeMap::new();
         for (table, name) in [("tenants", "NULL"), ("sources", "name")] {
             if !has(table)? {
@@ -58,6 +60,7 @@ impl Definitions {
                 specs.insert(ConfigKey { tenant, source }, row.get(2).unwrap_or_default());
             }
         }
+
         Ok(Self {
             key_ids,
             specs,

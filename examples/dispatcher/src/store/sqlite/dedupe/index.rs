@@ -57,6 +57,7 @@ impl KeyIndex {
                 },
             })
         })?;
+
         let mut loaded_to = index.progress.merged_to;
         while let Some(last) = index.load(db, loaded_to)? {
             loaded_to = last;
@@ -74,6 +75,7 @@ impl KeyIndex {
             "SELECT seq, tenant, source, key, expires FROM dedupe_keys WHERE seq > ?1 ORDER BY seq LIMIT ?2",
         )?;
         let mut rows = select.query([after, MAX_RECENT as i64])?;
+
         let mut last = None;
         while let Some(row) = rows.next()? {
             let seq = row.get(0)?;
@@ -173,6 +175,7 @@ impl KeyIndex {
             }
             bucket.write(db, now)?;
         }
+
         let mut progress = self.progress;
         if progress.next_hash == 0 {
             progress.pass_to = last_hook;
@@ -191,6 +194,8 @@ impl KeyIndex {
             params![progress.merged_to, progress.pass_to, progress.next_hash],
         )?;
         transaction.commit()?;
+
+        // Only after the commit, so that a failed merge leaves its entries in memory.
         self.progress = progress;
         self.recent
             .extract_if(start.., |_| true)

@@ -51,6 +51,7 @@ pub(super) fn register(
         source,
         key,
     } = key;
+
     for candidate in index.candidates(db, hash, now)? {
         let sql = format!(
             "SELECT hook FROM dedupe_keys
@@ -63,11 +64,13 @@ pub(super) fn register(
             return Ok(Some(original));
         }
     }
+
     let sql =
         "SELECT hook FROM repeats WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4";
     if let Some(original) = select_hook(db, sql, params![tenant, source, key, now])? {
         return Ok(Some(original));
     }
+
     let Holder { seq, id, expires } = holder;
     let sql = "INSERT INTO dedupe_keys VALUES(?1, ?2, ?3, ?4, ?5, ?6)";
     execute(
