@@ -37,6 +37,7 @@ impl<D: Storage> Configuration for D {
         if is_snapshot {
             rows = self.read(Statement::new(SNAPSHOT, Vec::new())).await?;
         }
+
         let (mut revision, mut entries) = (Revision::default(), BTreeMap::new());
         let mut changed_at = BTreeMap::new();
         for row in &rows {
@@ -57,6 +58,7 @@ impl<D: Storage> Configuration for D {
                     .or_insert_with_key(|key| decode_spec(self.secrets_keys(), key, row));
             }
         }
+
         if entries
             .values()
             .any(|entry| matches!(entry, Stored::Unreadable(_)))
@@ -102,6 +104,7 @@ impl<D: Storage> Configuration for D {
         let Some(row) = rows.first().filter(is_old) else {
             return Ok(false);
         };
+
         let key_id = encryption::key_for_writing(self).await?;
         let new = serde_json::Value::from(new.clone()).to_string();
         let new = self.secrets_keys().encrypt(&key_id, key, new)?;

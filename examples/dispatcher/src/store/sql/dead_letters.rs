@@ -38,6 +38,7 @@ impl<D: Storage> DeadLetters for D {
         // The index is searched by one bound on `due`.
         let mut filter = filter.clone();
         filter.until = Some(filter.until.unwrap_or(i64::MAX).min(before.at));
+
         let mut values = values![before.at, before.hook, &before.sink, limit as i64];
         let matches = matches(self, &filter, Dead, &mut values);
         let columns = hook_columns(self);
@@ -52,6 +53,7 @@ impl<D: Storage> DeadLetters for D {
              JOIN hooks h ON h.seq = d.hook
              ORDER BY d.due DESC, d.hook DESC, d.sink DESC"
         );
+
         let rows = self.read(Statement::new(sql, values)).await?;
         let last = rows.last().filter(|_| rows.len() == limit);
         Ok(Page {
@@ -73,6 +75,7 @@ impl<D: Storage> DeadLetters for D {
         // The index is searched by one bound on `due`.
         let mut filter = filter.clone();
         filter.since = filter.since.max(Some(after.at));
+
         let mut values = values![after.at, after.hook, &after.sink, limit as i64];
         let matches = matches(self, &filter, Dead, &mut values);
         let sql = format!(
@@ -80,6 +83,7 @@ impl<D: Storage> DeadLetters for D {
              WHERE (d.due, d.hook, d.sink) > ($1, $2, $3) AND {matches}
              ORDER BY d.due, d.hook, d.sink LIMIT $4"
         );
+
         let rows = self.read(Statement::new(sql, values)).await?;
         let letters = rows.iter().map(|row| {
             Ok(DeadLetterRef {
@@ -127,6 +131,7 @@ impl<D: Storage> DeadLetters for D {
              ORDER BY d.last_at DESC LIMIT {MAX_GROUPS}"
         );
         let rows = self.read(Statement::new(sql, values)).await?;
+
         // A sink has an id for each destination that it had. Statuses do not split a group either,
         // because no filter could select its parts.
         let mut groups = Vec::<(DeadLetterGroup, BTreeMap<Option<i64>, i64>)>::new();
@@ -139,6 +144,7 @@ impl<D: Storage> DeadLetters for D {
                 groups.push((group, statuses));
                 continue;
             };
+
             later.count += group.count;
             later.maybe_stored += group.maybe_stored;
             later.first_at = later.first_at.min(group.first_at);
@@ -157,6 +163,7 @@ impl<D: Storage> DeadLetters for D {
     async fn discard(&self, filter: &Filter) -> Result<usize> {
         let mut letters = self.scan_dead_letters(filter, None, MAX_BULK).await?;
         letters.sort_by(|a, b| a.cursor.sink.cmp(&b.cursor.sink));
+
         let mut discarded = 0;
         for of_sink in letters.chunk_by(|a, b| a.cursor.sink == b.cursor.sink) {
             for batch in of_sink.chunks(BULK_BATCH) {

@@ -42,6 +42,7 @@ impl State {
             previous_key_id: row.get("previous_key_id")?,
             needs_scrub: row.get::<i64>("needs_scrub")? != 0,
         };
+
         db.secrets_keys().check(&state.key_id)?;
         if let Some(previous) = &state.previous_key_id {
             db.secrets_keys().check(previous)?;

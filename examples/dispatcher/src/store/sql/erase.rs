@@ -80,6 +80,7 @@ async fn erase_hooks(db: &impl Storage, tenant: &str, cutoff: Cutoff) -> Result<
         let sql = "SELECT seq FROM hooks WHERE seq <= $1 ORDER BY seq DESC LIMIT 1 OFFSET $2";
         let rows = db.read(Statement::new(sql, values![last, WINDOW])).await?;
         let rest: i64 = first(&rows, "seq")?.unwrap_or(0);
+
         let sql = format!(
             "SELECT seq, length(body) AS size, CASE WHEN seq > $4 THEN request END AS later FROM hooks
              WHERE seq > $1 AND seq <= $2 AND {} = $3 ORDER BY seq DESC",
@@ -93,10 +94,12 @@ async fn erase_hooks(db: &impl Storage, tenant: &str, cutoff: Cutoff) -> Result<
                 rows.push(row);
             }
         }
+
         total += rows.len() as u64;
         busy.extend(erase_batches(db, delete_batches(&rows)?).await?);
         last = rest;
     }
+
     let deadline = Instant::now() + IN_FLIGHT_TIMEOUT;
     while !busy.is_empty() {
         if Instant::now() >= deadline {
@@ -148,6 +151,7 @@ async fn erase_batch<D: Storage>(db: &D, hooks: &str) -> Result<bool> {
         };
         db.update(discard).await?;
     }
+
     let statements = [
         format!("SELECT 1 FROM retention {}", D::FOR_UPDATE),
         format!(
@@ -189,6 +193,7 @@ async fn expire_bodies(db: &impl Storage, tenant: &str, until: i64) -> Result<()
                   WHERE path > $1 AND path <= $3 AND substr(path, 1, length($2)) = $2";
     let prefix = format!("{tenant}/");
     let mut after = prefix.clone();
+
     loop {
         let values = values![&*after, &*prefix, DELETE_BATCH as i64, &*end];
         let Some(last) = db.read(Statement::new(select, values)).await?.pop() else {
@@ -211,6 +216,7 @@ async fn clear_last_errors(db: &impl Storage) -> Result<()> {
             .filter(|(_, error)| error.reason != CLEARED);
         Vec::from_iter(errors.map(|(sink, error)| (sink.clone(), error.hook.clone())))
     };
+
     for (sink, hook) in errors {
         if let Ok(id) = hook.parse::<EnvelopeId>()
             && sequence_number(db, id).await?.is_some()

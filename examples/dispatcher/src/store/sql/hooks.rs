@@ -60,6 +60,7 @@ impl<D: Storage> Hooks for D {
         let Some(mut hook) = load(self, vec![seq], HashMap::new()).await?.pop() else {
             return Ok(None);
         };
+
         let sql = "SELECT * FROM failures WHERE hook = $1 ORDER BY at, attempt";
         let rows = self.read(Statement::new(sql, values![seq])).await?;
         hook.deliveries
@@ -109,10 +110,12 @@ impl<D: Storage> Hooks for D {
         let Some(hook) = sequence_number(self, id).await? else {
             return Ok(false);
         };
+
         let mut values = values![hook];
         let selected = format!("hook = $1{}", and_repeated(self, &mut values, sink));
         self.await_settlement(&selected, values).await?;
         let mut count = requeue_finished(self, hook, sink, replay).await?;
+
         // Last, so that a pending delivery that succeeds at once is not requeued as well.
         let mut values = values![self.now(), hook];
         let condition = format!("hook = $2{}", and_repeated(self, &mut values, sink));
@@ -123,6 +126,7 @@ impl<D: Storage> Hooks for D {
              WHERE state + 0 = {Pending} AND {condition} ON CONFLICT DO NOTHING"
         );
         self.write(Statement::new(mark, values)).await?;
+
         // A delivery may have finished between the two steps.
         Ok(count > 0 || requeue_finished(self, hook, sink, replay).await? > 0)
     }
@@ -163,6 +167,7 @@ async fn load(
     if hooks.is_empty() {
         return Ok(Vec::new());
     }
+
     let hooks = list(hooks);
     let sql = format!(
         "SELECT d.*, (
@@ -178,6 +183,7 @@ async fn load(
         let of_hook = deliveries.entry(row.get("hook")?).or_default();
         of_hook.push(decode_delivery(db, &row)?);
     }
+
     let sql =
         format!("SELECT * FROM reroutes WHERE hook IN ({hooks}) AND sink <> '' ORDER BY at, sink");
     let mut reroutes: HashMap<i64, Vec<_>> = HashMap::new();
@@ -187,6 +193,7 @@ async fn load(
             .or_default()
             .push(decode_reroute(db, &row)?);
     }
+
     let columns = hook_columns(db);
     let sql = format!("SELECT {columns} FROM hooks h WHERE seq IN ({hooks}) ORDER BY seq DESC");
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
@@ -202,12 +209,14 @@ async fn load(
             });
             delivery.delivered_at.take_if(|_| is_inherited);
         }
+
         let mut hook = decode_hook(row)?;
         for sink in &mut hook.skipped_sinks {
             *sink = db.sinks().label(&SinkId::from_text(&**sink)).to_string();
         }
         hook.skipped_sinks
             .retain(|sink| deliveries.iter().all(|delivery| delivery.sink != *sink));
+
         Ok(HookRecord {
             filtered: deliveries.iter().all(|it| it.origin == Origin::Directed),
             deliveries,

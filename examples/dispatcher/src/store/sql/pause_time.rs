@@ -33,6 +33,7 @@ pub(super) async fn discount(db: &impl Storage, paused: Paused<'_>) -> Result<bo
     let Some(since) = first::<i64>(&db.read(select).await?, "at")? else {
         return Ok(false);
     };
+
     let (sink, tenant) = match paused {
         Paused::Node => (None, None),
         Paused::Sink(sink) => (Some(sink.to_owned()), None),
@@ -42,6 +43,7 @@ pub(super) async fn discount(db: &impl Storage, paused: Paused<'_>) -> Result<bo
         Some(sink) => vec![sink],
         None => sinks_with_retries(db, tenant).await?,
     };
+
     for sink in sinks {
         shift(db, &sink, tenant, (db.now() - since).max(0)).await?;
     }
@@ -72,6 +74,7 @@ async fn shift(db: &impl Storage, sink: &SinkId, tenant: Option<&str>, length: i
              AND first_at > 0 AND first_at <= $3 AND (first_at < $3 OR hook < $4)
          ORDER BY first_at DESC, hook DESC LIMIT {BULK_BATCH}"
     );
+
     let (mut first_at, mut hook) = (db.now(), i64::MAX);
     loop {
         let values = values![tenant, sink, first_at, hook];
@@ -80,6 +83,7 @@ async fn shift(db: &impl Storage, sink: &SinkId, tenant: Option<&str>, length: i
             return Ok(());
         };
         (first_at, hook) = (last.get("first_at")?, last.get("hook")?);
+
         let hooks = rows.iter().map(|row| row.get("hook"));
         let hooks = list(hooks.collect::<Result<Vec<i64>>>()?);
         let update = Update::new(

@@ -110,6 +110,7 @@ pub(in crate::store) async fn insert<D: Storage>(
                 SELECT 1 FROM quarantine_shares share
                 WHERE share.source = $2 AND share.tenant = {tenant} AND share.bytes * 4 > $12 - own.bytes))
         RETURNING seq", tenant = hook_tenant("$3"));
+
     let limit = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
     let keep_ms = i64::try_from(limits.keep.as_millis()).unwrap_or(i64::MAX);
     let unreserved = limits.max_source_bytes >> u32::from(limits.is_shared);
@@ -131,6 +132,7 @@ pub(in crate::store) async fn insert<D: Storage>(
         limit(limits.max_source_entries),
         limit(unreserved),
     ];
+
     let statements = vec![
         Statement::new(lock, Vec::new()),
         Statement::new(insert, values),

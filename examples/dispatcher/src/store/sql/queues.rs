@@ -40,6 +40,7 @@ impl<D: Storage + RouteStore> Queues for D {
         let now = self.now();
         let sinks = self.lanes(move |lanes| lanes.sink_states(now)).await?;
         let mut overview = Overview::new(sinks, &self.recorder().stats(), now);
+
         let mut failing = HashMap::new();
         for sink in &mut overview.sinks {
             if sink.counts.scheduled > 0 {
@@ -47,6 +48,7 @@ impl<D: Storage + RouteStore> Queues for D {
             }
         }
         let names: Vec<_> = failing.keys().cloned().collect();
+
         let tenant = lane_tenant("d.tenant");
         let oldest = format!(
             "FROM deliveries d WHERE state = {Pending} AND attempts > 0 AND d.sink = s.name AND first_at > 0
@@ -59,6 +61,7 @@ impl<D: Storage + RouteStore> Queues for D {
                  SELECT count(*) FROM (SELECT 1 FROM {FAILED_HEADS} AND k.sink = s.name LIMIT {MAX_COUNTED}) heads) AS blocked
              FROM s"
         );
+
         for statement in with_rows(&sql, &names, |name| values![&**name]) {
             let rows = match self.read(statement).await {
                 // The status must still be able to report that the store is down.
@@ -80,6 +83,7 @@ impl<D: Storage + RouteStore> Queues for D {
                 }
             }
         }
+
         let mut by_name = BTreeMap::<_, SinkState>::new();
         for mut sink in overview.sinks {
             sink.name = self.sinks().label(&SinkId::from_text(sink.name));
@@ -207,6 +211,7 @@ impl<D: Storage + RouteStore> Queues for D {
         let Some((tenant, Place { due, hook })) = lane else {
             return Ok(None);
         };
+
         let sql = format!(
             "SELECT hook FROM deliveries
              WHERE state = {Pending} AND sink = $1 AND tenant = $2 AND (due, hook) >= ($3, $4)
@@ -217,6 +222,7 @@ impl<D: Storage + RouteStore> Queues for D {
         let Some(hook) = first::<i64>(&rows, "hook")? else {
             return Ok(None);
         };
+
         make_due(self, "hook = $2 AND sink = $3", values![hook, sink]).await?;
         let name = sink.to_owned();
         self.lanes(move |lanes| lanes.probe(&name)).await?;
@@ -250,6 +256,7 @@ impl<D: Storage + RouteStore> Queues for D {
         let mut filter = filter.clone();
         filter.until = filter.until.into_iter().chain(as_of).min();
         let as_of = as_of.unwrap_or(i64::MAX).min(self.now());
+
         let mut values = Vec::new();
         let mut matches = matches(self, &filter, Pending, &mut values);
         if let (Some(tenant), None) = (&filter.tenant, &filter.sink) {
@@ -262,12 +269,14 @@ impl<D: Storage + RouteStore> Queues for D {
             let ranges = ranges_of_source(self, tenant, source).await?;
             matches = format!("({}) AND {matches}", is_within(&ranges));
         }
+
         // Backwards, so that blocked deliveries go before their head, whose removal would release them.
         let sql = format!(
             "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
              ORDER BY d.sink DESC, d.tenant DESC, d.due DESC, d.hook DESC LIMIT {MAX_BULK}"
         );
         let rows = self.read(Statement::new(sql, values)).await?;
+
         let mut batches: Vec<Batch> = Vec::new();
         for row in &rows {
             let (sink, hook) = (row.get("sink")?, row.get("hook")?);
@@ -281,6 +290,7 @@ impl<D: Storage + RouteStore> Queues for D {
                 }),
             }
         }
+
         let (mut dead_lettered, mut in_flight_at) = (0, BTreeSet::new());
         for batch in batches {
             let changed = self.update(batch.dead_letter(as_of, self.now())).await?;
@@ -289,6 +299,7 @@ impl<D: Storage + RouteStore> Queues for D {
                 in_flight_at.insert(self.sinks().label(&batch.sink));
             }
         }
+
         Ok(DeadLettered {
             dead_lettered,
             in_flight_at,
@@ -398,6 +409,7 @@ async fn pending_of_source(db: &impl Storage, tenant: &str, source: &str) -> Res
     if pending_in_lanes(db, tenant, None, cheaper).await? < cheaper as i64 {
         return pending_in_lanes(db, tenant, Some(source), MAX_COUNTED).await;
     }
+
     let (names, mut pending) = (lane_names(tenant), 0);
     for Range { after, last } in ranges {
         // `state + 0` and `IS TRUE` keep the planner to one scan of the range in each table.
@@ -438,6 +450,7 @@ impl Batch {
              FROM (SELECT replay, count(*) AS count FROM deliveries WHERE {changed} GROUP BY replay) changed
              WHERE id = changed.replay"
         );
+
         let values = values![as_of, &self.sink, BY_OPERATOR];
         let assignments = "due = $1, class = 'permanent', code = $3";
         Update {

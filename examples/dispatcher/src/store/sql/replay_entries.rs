@@ -58,16 +58,19 @@ impl<D: Storage> ReplayEntries for D {
             );
             statements.push(Statement::new(sql, encode(replay, range[0])));
         }
+
         let insert = format!(
             "INSERT INTO replay_entries(replay, {KEY}) VALUES {{rows}} ON CONFLICT DO NOTHING"
         );
         statements.extend(with_rows(&insert, &changes.added, |entry| {
             encode(replay, entry)
         }));
+
         if changes.expired > 0 {
             let sql = "UPDATE replays SET expired = expired + $2 WHERE id = $1";
             statements.push(Statement::new(sql, values![&*replay.id, changes.expired]));
         }
+
         if !statements.is_empty() {
             self.write_all(statements).await?;
         }
@@ -131,6 +134,7 @@ impl<D: Storage> ReplayEntries for D {
             }
             Ok(by_hook)
         };
+
         let deliveries = read(format!(
             "SELECT hook, sink, state, due, origin, replay, delivered_at FROM deliveries WHERE hook IN ({hooks})"
         ))
@@ -149,6 +153,7 @@ impl<D: Storage> ReplayEntries for D {
             D::BODY_SIZE
         ))
         .await?;
+
         let examined = entries.iter().map(|entry| {
             let Some(hook) = rows_of(&stored, entry).first() else {
                 return Ok(Replayable::Gone);
@@ -178,6 +183,7 @@ impl<D: Storage> ReplayEntries for D {
         let Some(row) = self.read(Statement::new(sql, Vec::new())).await?.pop() else {
             return Ok(false);
         };
+
         // A range, because PostgreSQL may compare every entry with every key of a list.
         let sql = format!(
             "DELETE FROM replay_entries WHERE replay = $1 AND ({KEY}) <= (
@@ -252,6 +258,7 @@ fn candidate(
         }
         None => (SinkId::unrouted(), Origin::Routed),
     };
+
     let sinks = |is_wanted: &dyn Fn(&Stored) -> bool| {
         let wanted = deliveries.iter().filter(|it| is_wanted(it));
         wanted.map(|it| it.sink.clone()).collect()

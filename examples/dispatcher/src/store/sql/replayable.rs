@@ -47,9 +47,11 @@ pub(super) async fn next_page(
     if replay.kind == ReplayKind::Dlq {
         return dead_letters(db, replay, after).await;
     }
+
     let selection = Selection::new(replay.kind, replay.to.as_deref());
     let after = after.map(|cursor| cursor.hook);
     let found = find(db, selection, &replay.filter, after, Pacing::YieldToIngest).await?;
+
     let (hooks, mut values) = (list(found.hooks), values![replay.cutoff]);
     let sql = match selection {
         Selection::Delivered => {
@@ -73,6 +75,7 @@ pub(super) async fn next_page(
             row.get("sink")?,
         ))
     };
+
     // The search ends at the cutoff, even if hooks keep arriving.
     let later = "hooks WHERE seq = $1 AND kept_at > $2";
     let is_past_end = count(db, later, values![found.next, replay.cutoff], 1).await? > 0;
@@ -143,6 +146,7 @@ pub(super) async fn total(
             );
             total += count(db, &deliveries, Vec::new(), limit).await?;
         }
+
         cursor = found.next;
         if cursor.is_none() || total >= limit as i64 || Instant::now() >= deadline {
             return Ok(total);

@@ -54,6 +54,7 @@ impl<D: Storage> Replays for D {
         } else if PREFIXED_KINDS.contains(&new.kind) {
             filter = format!("{}:{filter}", new.kind.as_str());
         }
+
         let total = match new.to {
             Some(_) => self.count_hooks(&new.filter).await?,
             None => self.count_replayable(new.kind, &new.filter).await?,
@@ -61,6 +62,7 @@ impl<D: Storage> Replays for D {
         if let Some(same) = extend(self, &filter, total).await? {
             return Ok(ReplayStart::Exists(same));
         }
+
         let mut rivals = select(self, "finished_at IS NULL", Vec::new()).await?;
         rivals.retain(|other| {
             (other.kind, &other.to) == (new.kind, &new.to)
@@ -68,6 +70,7 @@ impl<D: Storage> Replays for D {
                     == (&new.filter.tenant, &new.filter.sink)
         });
         let has_room = rivals.len() < MAX_UNFINISHED;
+
         let insert = format!(
             "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
              SELECT $1, 'running', $2, $3, $4, $5, $5, $6
@@ -83,6 +86,7 @@ impl<D: Storage> Replays for D {
             let same = extend(self, &filter, total).await?;
             return Ok(same.map_or(ReplayStart::TooMany, ReplayStart::Exists));
         };
+
         let trim = "DELETE FROM replays WHERE finished_at <= (
                         SELECT finished_at FROM replays WHERE finished_at IS NOT NULL
                         ORDER BY finished_at DESC LIMIT 1 OFFSET $1)";
@@ -141,6 +145,7 @@ impl<D: Storage> Replays for D {
                  WHERE state = {Pending} AND due = $1 AND replay = $2 AND {selected})
              WHERE id = $2"
         );
+
         let values = values![self.now(), &*replay.id, sink];
         let mut update = match replay.kind {
             ReplayKind::Dlq => {
@@ -215,6 +220,7 @@ fn decode(row: &Row) -> Result<Replay> {
     // A filter that this version does not understand must not become a replay of everything.
     let unreadable = (ReplayState::Cancelled, Filter::default());
     let (state, filter) = state.zip(filter).unwrap_or(unreadable);
+
     let total: i64 = row.get("total")?;
     let moved: i64 = row.get("moved")?;
     let delivered: i64 = row.get("delivered")?;
@@ -227,6 +233,7 @@ fn decode(row: &Row) -> Result<Replay> {
         ReplayState::Done => (total - moved - expired).max(0),
         _ => 0,
     };
+
     Ok(Replay {
         id: row.get("id")?,
         kind,

@@ -135,6 +135,7 @@ impl<D: Storage> RouteRecords for D {
             Statement::new(APPEND, append).prepared(),
             Statement::new(trim, values![epoch.number - LOG_LENGTH]).prepared(),
         ];
+
         statements.extend(in_epoch(
             epoch,
             PUT_ROUTES,
@@ -144,6 +145,7 @@ impl<D: Storage> RouteRecords for D {
         statements.extend(in_epoch(epoch, PUT_NAMES, &commit.names, |(id, name)| {
             values![id, &**name]
         }));
+
         let time = self.now();
         let now = time.to_string();
         statements.extend(in_epoch(
@@ -166,6 +168,7 @@ impl<D: Storage> RouteRecords for D {
                 ]
             },
         ));
+
         let (paused, resumed, tenants) = (
             commit.paused_sinks.clone(),
             commit.resumed_sinks.clone(),
@@ -178,6 +181,7 @@ impl<D: Storage> RouteRecords for D {
         ];
         let changes_pauses = pauses.iter().any(|statements| !statements.is_empty());
         statements.extend(pauses.into_iter().flatten());
+
         let is_stored = !self.write_all(statements).await?[1].is_empty();
         if is_stored && changes_pauses {
             self.lanes(move |lanes| {
@@ -202,6 +206,7 @@ impl<D: Storage> RouteRecords for D {
             history.routes.push((decode_id(&row)?, row.get("history")?));
             history.revision = history.revision.max(row.get("revision")?);
         }
+
         for row in self
             .read(Statement::new("SELECT * FROM tenant_sinks", Vec::new()))
             .await?
@@ -432,6 +437,7 @@ impl<D: Storage> RouteRecords for D {
             .iter()
             .map(|row| row.get("hook"))
             .collect::<Result<_>>()?;
+
         let selected = format!("sink = $1 AND hook IN ({})", list(hooks.iter().copied()));
         let restore = "due = coalesce((SELECT q.due FROM key_queue q WHERE q.hook = deliveries.hook AND q.sink = $1), due)";
         let condition = format!("due = {BLOCKED} AND {selected}");

@@ -119,6 +119,7 @@ impl<D: Storage> Tenants for D {
                      LIMIT $2) lane) AS count
              FROM sinks s WHERE name IS NOT NULL"
         );
+
         let mut counts = Vec::new();
         for row in self
             .read(Statement::new(sql, values![tenant, limit]))
@@ -212,6 +213,7 @@ fn end_if<D: Storage>(db: &D, tenant: &str, condition: &str) -> Vec<Statement> {
         lane_tenant("tenant")
     );
     let delete_keys = format!("DELETE FROM repeats WHERE tenant = $1 AND {condition}");
+
     vec![
         Statement::new(append, values![fastrand::i64(..)]),
         Statement::new(delete_keys, values![tenant]),
