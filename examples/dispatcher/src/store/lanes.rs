@@ -100,6 +100,7 @@ impl Lanes {
             Some(first) => cursors.insert(Arc::clone(tenant), first),
             None => cursors.remove(tenant),
         };
+
         if let Some(Place { due, .. }) = previous {
             self.timers.remove(&(due, lane.clone()));
         }
@@ -278,12 +279,14 @@ impl Lanes {
         {
             self.ready.entry(sink).or_default().insert(tenant);
         }
+
         let mut due = Vec::new();
         for (name, ready) in &self.ready {
             let most = left_at(name).min(self.turn(name, usize::MAX));
             if most == 0 || self.is_held(name, None) {
                 continue;
             }
+
             let sink = &self.sinks[name];
             let behind = ready.range::<str, _>((Bound::Excluded(&*sink.last), Bound::Unbounded));
             let before = ready.range::<str, _>((Bound::Unbounded, Bound::Included(&*sink.last)));

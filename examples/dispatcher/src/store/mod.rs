@@ -97,6 +97,7 @@ impl Store {
                 (Self::Sqlite(db.clone()), sql::encryption::start(&db).await)
             }
         };
+
         if let Err(error) = keys_checked {
             // Releases the lock or the lease at once. The first error is the one to report.
             let _ = store.close().await;

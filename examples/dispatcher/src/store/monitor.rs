@@ -86,6 +86,7 @@ impl Monitor {
         if open.is_empty() {
             return Ok(());
         }
+
         let pending = self.store.backend().pending_lanes().await?;
         for OpenBreaker {
             sink,
@@ -102,6 +103,7 @@ impl Monitor {
             if is_pending {
                 continue;
             }
+
             let probe = Probe {
                 sink: Arc::clone(&sink),
                 tenant: tenant.clone(),
@@ -140,6 +142,7 @@ fn outages(
         status: lane.error.status(),
         is_throttle: lane.state == LaneState::Throttled,
     };
+
     let mut open = BTreeMap::new();
     for sink in sinks {
         let id = |tenant| BreakerId {
@@ -151,6 +154,7 @@ fn outages(
             open.insert(id(None), last.map(cause));
             continue;
         }
+
         // A lane stays down until it succeeds, which it cannot do without deliveries.
         let due = pending.get(&sink.name).map(|lanes| &lanes.due);
         let is_down = |lane: &&LaneReport| {

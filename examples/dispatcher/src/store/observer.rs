@@ -121,6 +121,7 @@ impl Observer {
                 })
             }
         };
+
         // A store that has vanished has not deleted its tenants.
         let Some(reading) = reading.filter(|reading| *reading != self.last) else {
             return Ok(None);
@@ -135,6 +136,7 @@ impl Observer {
             is_outdated: reading.is_outdated,
             ..Observed::default()
         };
+
         let (mut changed_at, mut names, mut paused) = (BTreeMap::new(), HashMap::new(), Vec::new());
         for row in &reading.rows {
             let (id, name): (String, Option<String>) = (row.get("id")?, row.get("name")?);
@@ -169,9 +171,11 @@ impl Observer {
                 _ => observed.is_served = true,
             }
         }
+
         for row in &mut observed.definitions {
             row.changed_at = changed_at.get(&row.key).copied().unwrap_or(0);
         }
+
         let mut active = Active::default();
         active.apply(RouteChanges {
             routes: observed.routes.clone(),
@@ -181,6 +185,7 @@ impl Observer {
         observed
             .definitions
             .retain(|row| row.key.source.is_some() || !active.is_owned_by_file(&row.key.tenant));
+
         for (id, route) in &observed.routes {
             let RouteId::Tenant(tenant) = id else {
                 continue;
@@ -191,6 +196,7 @@ impl Observer {
                 false => observed.with_own_sinks.insert(tenant.clone()),
             };
         }
+
         // Before `sink_names`, a sink's id was its name.
         let name_of = |id| names.remove(&id).unwrap_or(id);
         observed.paused_sinks = paused.into_iter().map(name_of).collect();

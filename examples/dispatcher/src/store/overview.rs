@@ -109,6 +109,7 @@ impl Overview {
         for id in stats.sinks.keys() {
             sinks.entry(id.clone()).or_default();
         }
+
         let unused = SinkStats::default();
         let sinks = sinks.into_iter().map(|(id, sink)| {
             let stats = stats.sinks.get(&id).unwrap_or(&unused);
@@ -121,6 +122,7 @@ impl Overview {
                 ..sink
             }
         });
+
         Self {
             now,
             accepted: stats.accepted.until(now),

@@ -211,6 +211,7 @@ impl SinkReport {
                 lanes.insert(tenant_name(&lane.tenant), trouble);
             }
         }
+
         let rate_uses = sink.shared_rates.iter().map(|rate| RateUse {
             sink_id: None,
             tenant: rate.tenant.clone(),
@@ -218,6 +219,7 @@ impl SinkReport {
         });
         let claimed = pending.oldest_claimed.clone();
         let claimed = claimed.filter(|(due, _)| now - due >= CLAIMED_AFTER_MS);
+
         let summary = Summary {
             open_until: sink.open_until.map(|until| origin.ms(until)),
             succeeded_at: sink.succeeded_at.map(|at| origin.ms(at)),

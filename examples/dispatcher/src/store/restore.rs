@@ -50,10 +50,12 @@ pub(crate) async fn restore_into_postgres(
     let import = Import::reserve(server)
         .await
         .map_err(RestoreError::Refused)?;
+
     let folder = Export::folder(backup).map_err(RestoreError::NoFolder)?;
     let (backup, copy) = (backup.to_owned(), folder.path().join("store.db"));
     let present = import.present().await?;
     let mut export = spawn_blocking(move || Export::of(&backup, &copy, present)).await??;
+
     import.begin(export.last_accepted_at).await?;
     progress.set_length(export.tables.iter().map(|table| table.rows as u64).sum());
     for (index, table) in export.tables.clone().into_iter().enumerate() {
@@ -67,6 +69,7 @@ pub(crate) async fn restore_into_postgres(
         }
         export = reading.await??;
     }
+
     for table in &export.tables {
         import.verify(table.name, table.rows).await?;
     }
