@@ -1,4 +1,4 @@
-//! Whether the dispatcher works: the answers to load balancers.
+//! The liveness check (`/health`) and the readiness check (`/ready`).
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Health {
         }
     }
 
-    /// What a path is answered, as JSON: `/health` and `/ready`.
+    /// Returns the status and JSON body for `/health` or `/ready`, and `None` for any other path.
     pub(crate) fn answer(&self, path: &str) -> Option<(StatusCode, String)> {
         match path {
             "/health" => Some((StatusCode::OK, self.health())),
@@ -40,8 +40,11 @@ impl Health {
         }
     }
 
-    /// It answers, so it lives.
+    /// The body of `/health`. It checks nothing: any response shows that the process is alive, and
+    /// an outage of the store must not fail a liveness probe.
     fn health(&self) -> String {
+        // Ankusa's client libraries require `roles` and `routes`. The latter counts Ankusa's request
+        // allowlist rules, which this service does not implement, and not the routes to sinks.
         let health = json!({
             "status": "ok", "instance": &*self.instance, "version": env!("CARGO_PKG_VERSION"),
             "roles": ["dispatch", "edge"], "routes": 0,
@@ -49,7 +52,8 @@ impl Health {
         health.to_string()
     }
 
-    /// What `/ready` says; 200 where hooks are taken.
+    /// The status and body of `/ready`: 503 during shutdown or while the store has a fault, and
+    /// otherwise 200. An overloaded store is reported in `backlog`, but does not change the status.
     pub(crate) fn ready(&self) -> (StatusCode, Value) {
         let fault = self.store.backend().fault();
         let (code, status) = match (self.stop.deadline(), fault) {
@@ -57,6 +61,7 @@ impl Health {
             (None, Some(_)) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             (None, None) => (StatusCode::OK, "ready"),
         };
+
         let check = |failing| if failing { "failing" } else { "ok" };
         let mut ready = json!({
             "status": status, "instance": &*self.instance, "store": check(fault.is_some()),

@@ -1,4 +1,8 @@
 //! `GET /v1/claims/{tenant}/{claim id}`: consumers get the bodies that were too large for their message.
+//!
+//! The name of a deleted tenant can be reused, so the bodies under one name may belong to several
+//! tenants. A [`Life`] is the part of that history which the caller may read: the current tenant's
+//! for a token that is limited to tenants, and all of it for any other caller.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,12 +32,11 @@ struct Gateway {
     store: Store,
 }
 
-/// Serves bodies, and deletes those that nobody needs, from now until the process ends. Returns the
-/// address.
+/// Serves bodies and deletes expired ones until the process ends. Returns the bound address.
 ///
 /// # Errors
 ///
-/// When nothing can listen there.
+/// Fails if `claims.address` cannot be bound.
 pub(crate) async fn serve(
     claims: ClaimSettings,
     access: Arc<ArcSwap<Access>>,
@@ -44,6 +47,7 @@ pub(crate) async fn serve(
         bodies: Arc::clone(&claims.bodies),
         store: store.clone(),
     });
+
     let health = async || json_text_response(StatusCode::OK, r#"{"status":"ok"}"#.to_owned());
     let unknown = async || ApiError::not_found("not_found");
     let router = Router::new()
@@ -53,6 +57,7 @@ pub(crate) async fn serve(
         .fallback(unknown)
         .method_not_allowed_fallback(unknown)
         .with_state(gateway);
+
     let address = listen(claims.address, router).await?;
     tokio::spawn(async move {
         gc::check_location(&claims.bodies, &store).await;
@@ -61,6 +66,7 @@ pub(crate) async fn serve(
     Ok(address)
 }
 
+/// Authorizes a request for a body, responds to it and counts the response.
 async fn answer(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
@@ -74,6 +80,7 @@ async fn answer(
         gateway.body(&tenant, &claim_id, life).await
     };
     let answer = body.await.into_response();
+
     let labels = [
         ("method", method.to_string()),
         ("status", answer.status().as_u16().to_string()),
@@ -83,6 +90,8 @@ async fn answer(
 }
 
 impl Gateway {
+    /// Fetches a body, and verifies its digest if the index has one. A body that the caller may
+    /// not read gets the same 404 as a missing one.
     async fn body(
         &self,
         tenant: &str,
@@ -90,14 +99,17 @@ impl Gateway {
         life: Option<Life>,
     ) -> Result<impl IntoResponse, ApiError> {
         let refused = |code| ApiError::new(StatusCode::BAD_REQUEST, code);
+        // A placeholder id validates the tenant alone, so that the error names the invalid part.
         let any = ClaimRef::new(tenant, ClaimId::new(0, 0, 0));
         any.map_err(|_| refused("invalid_tenant"))?;
         let claim = format!("urn:ankusa:claim:v1:{tenant}:{claim_id}").parse();
         let claim: ClaimRef = claim.map_err(|_| refused("invalid_id"))?;
+
         if !self.is_visible(&claim, life).await? {
             return Err(ApiError::not_found("not_found"));
         }
-        // Unknown for a body of another store.
+
+        // The index has no digest for a body that was checked in through another store.
         let sha256 = self.store.backend().digest_of_body(&path(&claim)).await?;
         let body = match &sha256 {
             Some(sha256) => redeem(&*self.bodies, &claim, sha256).await,
@@ -111,6 +123,7 @@ impl Gateway {
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable")
             }
         })?;
+
         let headers = [
             (header::CONTENT_TYPE, "application/octet-stream"),
             (
@@ -122,13 +135,18 @@ impl Gateway {
         Ok((headers, sha256, body))
     }
 
+    /// Whether a caller who is limited to `life` may read the body. `None` permits nothing.
+    ///
     /// The consumers of a deleted tenant can still fetch its bodies, until its name is reused.
     async fn is_visible(&self, claim: &ClaimRef, life: Option<Life>) -> Result<bool, ApiError> {
+        // A life without a start covers every body under the name.
         let Some((life, began_after)) = life.and_then(|it| Some((it, it.began_after()?))) else {
             return Ok(life.is_some());
         };
+
         let is_own = match self.store.backend().hook_of_body(&path(claim)).await? {
             Some(number) => life.has_hook(number),
+            // The hook is not in the store, but claim ids sort by the time of its arrival.
             None => claim.id().as_str() > last_claim_id(began_after).as_str(),
         };
         Ok(is_own || self.store.router().state.is_vacant(claim.tenant()))

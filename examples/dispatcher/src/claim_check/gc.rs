@@ -49,11 +49,13 @@ pub(super) async fn run(claims: &ClaimSettings, store: &Store) {
             }
         }
     };
+
     let batch = || async {
         let paths = stream::iter(store.backend().bodies_to_delete(grace).await?);
         paths.for_each_concurrent(CONCURRENCY, &delete).await;
         Ok(false)
     };
+
     let shorten = || store.backend().shorten_retention(claims.keep);
     join(
         Runner::repeat(jobs::EXPIRE_BODIES, store.backend(), batch),
