@@ -67,9 +67,11 @@ impl<E: Entry> Buffer<E> {
         if !is_due || !db.is_writable() {
             return Ok(());
         }
+
         *flushed_at = db.now();
         let rows = Vec::from_iter(std::mem::take(&mut *self.rows()));
         let mut rows = scopeguard::guard(rows, |unwritten| self.restore(unwritten));
+
         while !rows.is_empty() {
             let rest = rows.len().saturating_sub(ROWS_PER_STATEMENT);
             // If this future is dropped, the batch in flight may still commit, so it is not restored.

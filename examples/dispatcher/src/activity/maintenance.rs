@@ -71,6 +71,7 @@ impl Recorder {
             tracing::warn!(step, count, %error, "store maintenance failed; retrying");
         }
         drop(logs);
+
         if is_outage {
             return;
         }

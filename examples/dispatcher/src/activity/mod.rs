@@ -165,10 +165,12 @@ impl<D: Recording> Activity for D {
             let oldest = (now - kind.keep_ms()) / MINUTE_MS;
             ACTIVITY.delete(self, &expired, oldest.into()).await?;
         }
+
         let oldest = now - KEEP_MS;
         REJECTIONS
             .delete(self, "minute < $1", (oldest / MINUTE_MS).into())
             .await?;
+
         let sql = format!(
             "SELECT seen_at FROM outages ORDER BY seen_at DESC LIMIT 1 OFFSET {MAX_STORED_OUTAGES}"
         );
@@ -179,6 +181,7 @@ impl<D: Recording> Activity for D {
         OUTAGES
             .delete(self, "seen_at < $1", excess.max(Some(oldest)).into())
             .await?;
+
         LAST_HOOKS
             .delete(self, "at < $1", (now - KEEP_LAST_HOOKS_MS).into())
             .await

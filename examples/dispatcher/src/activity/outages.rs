@@ -93,6 +93,7 @@ impl Tracker {
                 is_open: false,
             });
         }
+
         let mut changed = Vec::new();
         for (breaker, outage) in &mut self.0 {
             let is_open = open.contains_key(breaker);
@@ -157,6 +158,7 @@ pub(super) async fn read(
         "SELECT *, nullif(tenant, '') AS tenant_id FROM outages WHERE seen_at >= $1{sink}
          ORDER BY seen_at DESC, is_open LIMIT {MAX_ROWS_READ}"
     );
+
     let now = db.now();
     let mut outages: Vec<Outage> = Vec::new();
     // The index of each breaker's earliest outage so far.
@@ -169,6 +171,7 @@ pub(super) async fn read(
         let started_at: i64 = row.get("started_at")?;
         let seen_at: i64 = row.get("seen_at")?;
         let (code, status) = split_cause(row.get("code")?);
+
         if let Some(later) = earliest.get(&breaker).map(|index| &mut outages[*index])
             && later.started_at - seen_at <= MAX_GAP_MS
         {
@@ -180,6 +183,7 @@ pub(super) async fn read(
             }
             continue;
         }
+
         let is_latest = earliest.insert(breaker.clone(), outages.len()).is_none();
         let is_ongoing = is_latest && row.get::<i64>("is_open")? != 0 && now - seen_at < STALE_MS;
         outages.push(Outage {
@@ -192,6 +196,7 @@ pub(super) async fn read(
             status,
         });
     }
+
     outages.truncate(MAX_LISTED);
     Ok(outages)
 }

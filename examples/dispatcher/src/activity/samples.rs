@@ -71,6 +71,7 @@ pub(super) async fn attach<D: Recording>(db: &D, groups: &mut [Rejections]) -> R
         let tenant = group.tenant_id.as_deref().unwrap_or_default();
         key(source, tenant, &group.reason)
     }));
+
     let mut samples = db.recorder().samples();
     if let Some(published) = D::PUBLISHED_SAMPLES.filter(|_| !keys.is_empty()) {
         let keys = keys.join("', '");
@@ -84,6 +85,7 @@ pub(super) async fn attach<D: Recording>(db: &D, groups: &mut [Rejections]) -> R
             }
         }
     }
+
     for (group, key) in groups.iter_mut().zip(keys) {
         let sample = samples.get(&key).filter(|it| it.at >= group.first_at);
         group.sample = sample.map(|sample| RejectionSample::clone(sample));

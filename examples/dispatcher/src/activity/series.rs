@@ -84,6 +84,7 @@ impl Recorder {
             return;
         }
         self.stats().add(sink, events, now);
+
         let minute = now / MINUTE_MS;
         let total = Bucket {
             kind: Kind::Total,
@@ -91,6 +92,7 @@ impl Recorder {
             sink: SinkId::default(),
         };
         self.totals.add(total, events);
+
         if let Some(sink) = sink {
             for (kind, minute) in [
                 (Kind::SinkByMinute, minute),
@@ -134,6 +136,7 @@ pub(super) async fn read<D: Recording>(
         (Period::Day, Some(_)) => (Kind::SinkByHour, 60, 24),
         (Period::ThreeDays, Some(_)) => (Kind::SinkByHour, 60, 72),
     };
+
     let start = (db.now() / MINUTE_MS / step + 1 - steps) * step;
     let minutes = match kind {
         Kind::Total => format!(">= {start}"),
@@ -143,6 +146,7 @@ pub(super) async fn read<D: Recording>(
             list((0..steps).map(|index| start + index * step))
         ),
     };
+
     let mut values = values![kind as i64];
     let sinks = match sink {
         Some(name) => sink_ids(db, &mut values, name),
@@ -162,6 +166,7 @@ pub(super) async fn read<D: Recording>(
              CAST(sum(failed) AS bigint) AS failed, CAST(sum(dead) AS bigint) AS dead
          FROM ({counts}) counts GROUP BY 1"
     );
+
     let rows = db.read(Statement::new(sql, values)).await?;
     let column = |name| -> Result<Vec<i64>> {
         let mut counts = vec![0; steps as usize];

@@ -34,6 +34,7 @@ impl KeyBudget {
                 ..Self::default()
             };
         }
+
         let admits = |keys: &mut BTreeSet<Rejection>, limit, key: &Rejection| {
             keys.contains(key) || (keys.len() < limit && keys.insert(key.clone()))
         };
@@ -42,6 +43,7 @@ impl KeyBudget {
         {
             return rejection;
         }
+
         rejection.tenant.clear();
         let keeps_source = match rejection.status {
             404 => admits(
@@ -159,6 +161,7 @@ impl Recorder {
             let sample = RejectionSample { at: now, ..sample };
             self.samples.add(&rejection, sample);
         }
+
         let rejected = Rejected {
             count: 1,
             first_at: now,
@@ -166,6 +169,7 @@ impl Recorder {
         };
         self.rejections
             .add(RejectedKey { minute, rejection }, rejected);
+
         let events = Events {
             rejected: 1,
             ..Events::default()
@@ -181,6 +185,7 @@ pub(super) async fn rejections(
 ) -> Result<Vec<Rejections>> {
     db.recorder().last_hooks.flush_for_query(db).await;
     db.recorder().rejections.flush_for_query(db).await;
+
     let mut values = values![since / MINUTE_MS];
     let life = tenant.map_or(Life::ALL, |tenant| tenant.life);
     let tenant = and(
@@ -202,6 +207,7 @@ pub(super) async fn rejections(
          GROUP BY source, tenant, reason, status, is_quarantined
          ORDER BY total DESC, source, tenant, reason LIMIT {MAX_LISTED}"
     );
+
     let rows = db.read(Statement::new(sql, values)).await?;
     let mut groups: Vec<Rejections> = rows.iter().map(decode).collect::<Result<_>>()?;
     for group in &mut groups {
@@ -240,6 +246,7 @@ pub(super) async fn last_hooks(
         "WITH s(source, tenant) AS (VALUES {{rows}})
          SELECT source, (SELECT max(at) FROM last_hooks l WHERE l.source = s.source{of_tenant}) AS at FROM s"
     );
+
     let mut last_hooks = BTreeMap::new();
     for statement in with_rows(&sql, sources, |source| values![*source, tenant]) {
         for row in db.read(statement).await? {
