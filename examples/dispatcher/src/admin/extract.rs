@@ -52,6 +52,7 @@ pub(super) trait Parameters: Sized {
         {
             fields.insert("tenant".to_owned(), tenant);
         }
+
         if let Some(unknown) = fields.keys().find(|name| !names.contains(name)) {
             let message = format!("no such field; expected {}", names.join(", "));
             return Err(ApiError::field(unknown, &message));
@@ -61,6 +62,7 @@ pub(super) trait Parameters: Sized {
         if let Some((name, _)) = fields.iter().find(|(_, value)| has_nul(value)) {
             return Err(ApiError::field(name, "contains a NUL character"));
         }
+
         Self::read(&fields)
     }
 }

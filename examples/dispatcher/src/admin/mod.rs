@@ -91,16 +91,19 @@ pub(crate) async fn serve(
         let text = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
         (text, metrics.render())
     };
+
     let ingest_port = operator.as_ref().and_then(|it| it.live.ingest_port());
     let asked = async move |method: Method, path: Uri| match health.answer(path.path()) {
         Some((status, text)) => json_text_response(status, text).into_response(),
         None => no_route(&method, path.path(), ingest_port).into_response(),
     };
+
     let may_scrape = from_fn_with_state(Rule::Global(&[Scope::MetricsRead]), auth::authorize);
     let mut router = Router::new().route("/metrics", get(scraped).route_layer(may_scrape));
     if let Some(operator) = operator {
         router = router.merge(routes::api(operator));
     }
+
     // The page has nothing to hide: it asks for the token.
     let router = router
         .layer(from_fn_with_state(access, auth::guard))
@@ -108,6 +111,7 @@ pub(crate) async fn serve(
     let router = router
         .fallback(asked.clone())
         .method_not_allowed_fallback(asked);
+
     listen(address, router).await
 }
 

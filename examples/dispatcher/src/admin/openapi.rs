@@ -39,6 +39,7 @@ pub(super) fn document(routes: OpenApi) -> OpenApi {
     ] {
         components.add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
     }
+
     for operation in operations(&mut document.paths) {
         for (status, description) in COMMON_ERRORS {
             let body = Content::new(Some(Ref::from_schema_name("ErrorBody")));

@@ -52,11 +52,13 @@ pub(super) async fn get_series(
             return Err(ApiError::not_found("sink_not_found"));
         }
     }
+
     let store = operator.store.backend();
     let mut series = store
         .series(query.period.unwrap_or(Period::Hour), sink)
         .await?;
     let mut outages = store.outages(series.start, sink).await?;
+
     if let Some(Tenant { life, .. }) = tenant {
         for counts in [&mut series.delivered, &mut series.failed, &mut series.dead] {
             life.trim(counts, series.start, series.step_ms);
@@ -78,8 +80,10 @@ pub(super) async fn list_outages(
     let tenant = caller.select_tenant(query.tenant, &**operator)?;
     let now = operator.now();
     let since = resolve_time("since", query.since, now)?.unwrap_or(now - OUTAGE_WINDOW_MS);
+
     let store = operator.store.backend();
     let mut entries = store.outages(since, query.sink.as_deref()).await?;
+
     if let Some(Tenant { name, life }) = tenant {
         let (sinks, own) = (
             operator.live.reachable_sinks(&name),
@@ -92,6 +96,7 @@ pub(super) async fn list_outages(
                 sinks.contains(&*outage.sink) && outage.ended_at.is_none_or(|at| life.has_time(at))
             }
         });
+
         // The error of a whole shared sink may be another tenant's.
         for outage in &mut entries {
             if outage.tenant_id.is_none() && !own.contains(&outage.sink) {

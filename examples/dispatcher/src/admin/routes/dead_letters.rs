@@ -32,11 +32,13 @@ pub(super) async fn list_dead_letters(
     let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
     let cursor = request.options.cursor(DeadLetterCursor::parse)?;
     let limit = request.options.limit();
+
     let store = operator.store.backend();
     let total = match filter.is_all() {
         true => store.counts().dead,
         false => store.count_dead_letters(&filter, MAX_COUNTED).await?,
     };
+
     let mut page = store.list_dead_letters(&filter, cursor, limit).await?;
     // A destination's response may quote the payload.
     if !caller.scopes().contains(&Scope::HooksRead) {
@@ -44,6 +46,7 @@ pub(super) async fn list_dead_letters(
             entry.response = None;
         }
     }
+
     Ok(Json(DeadLetterPage {
         total,
         entries: page.entries,
@@ -98,8 +101,10 @@ pub(super) async fn abandon_deliveries(
         let message = "expected a filter such as id, sink or tenant, or `all` set to true";
         return Err(ApiError::field("all", message));
     }
+
     let store = operator.store.backend();
     let mut result = store.dead_letter(&filter, as_of).await?;
+
     // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled. A client
     // that polls for those that were really sent must not hold their sinks again and again.
     if as_of.is_none() || result.dead_lettered > 0 {
@@ -115,6 +120,7 @@ pub(super) async fn abandon_deliveries(
             result.dead_lettered += earlier;
         }
     }
+
     if result.dead_lettered > 0 {
         let count = result.dead_lettered;
         tracing::info!(count, "dead-lettered pending deliveries");

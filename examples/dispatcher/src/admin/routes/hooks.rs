@@ -39,6 +39,7 @@ pub(super) async fn list_hooks(
     if query.whole && query.text.is_none() {
         return Err(ApiError::field("whole", "requires `text`"));
     }
+
     if let Some(search) = search.as_deref().map(str::trim) {
         if query.key.is_some() {
             return Err(ApiError::field("search", "cannot be combined with `key`"));
@@ -49,6 +50,7 @@ pub(super) async fn list_hooks(
             None => query.key = Some(search.to_owned()),
         }
     }
+
     let page = operator.store.backend().list_hooks(&query).await?;
     Ok(Json(FoundHooks {
         scan: page.scan,
@@ -112,10 +114,12 @@ pub(super) async fn resend_hook(
         .summary
         .tenant_id;
     let tenant = tenant.unwrap_or_default();
+
     store.router().refresh().await?;
     if store.router().state.has_ended(&tenant, number) {
         return Err(unroutable(Unroutable::TenantDeleted));
     }
+
     if !store.resend(hook, sink, replay).await? {
         let targets = route_again(&operator, hook, number, sink).await?;
         store
@@ -123,6 +127,7 @@ pub(super) async fn resend_hook(
             .await?;
     }
     store.router().follow_requeued(&[number]).await;
+
     tracing::info!(%hook, %replay, "resending a hook");
     store.hook(hook).await?.map(Json).ok_or_else(not_found)
 }
@@ -166,12 +171,14 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Optio
     let Some(mut hook) = store.hook(id).await? else {
         return Ok(None);
     };
+
     if caller.tenants().is_some()
         && let Some(headers) = hook.request.as_mut().and_then(|it| it.headers.as_mut())
     {
         // The token may belong to a customer.
         headers.retain(|[name, _]| !is_private_header(name, &operator.private_headers));
     }
+
     let is_visible = match caller.view(hook.summary.tenant_id.as_deref(), operator) {
         None => false,
         Some(Life::ALL) => true,

@@ -104,6 +104,7 @@ async fn read_directed(
     if filter.sink.is_some() {
         return Err(ApiError::field("sink", "cannot be combined with `to`"));
     }
+
     filter.default_to_all_time();
     let mut filter = filter.resolve(operator.now())?;
     if let Some(owner) = operator.live.owner_of_sink(&options.to).await? {
@@ -117,6 +118,7 @@ async fn read_directed(
     } else if operator.live.sink(&options.to).is_none() {
         return Err(ApiError::not_found("sink_not_found"));
     }
+
     // For the count. The replay itself examines each hook's tenant.
     let routing = operator.store.backend().router().state;
     if let Some(name) = filter
@@ -129,6 +131,7 @@ async fn read_directed(
             filter = Tenant { name, life }.restrict(filter);
         }
     }
+
     let options = ReplayOptions {
         kind: ReplayKind::Delivered,
         rate: options.rate,

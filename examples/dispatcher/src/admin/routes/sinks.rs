@@ -77,6 +77,7 @@ fn status_events(
             Some((Event::default().json_data(status), ticks))
         }
     });
+
     Sse::new(events)
         .keep_alive(KeepAlive::default())
         .into_response()

@@ -44,6 +44,7 @@ pub(super) async fn list_all_sources(
         .live
         .all_sources(tenant.as_ref(), matches, request.options.limit())
         .await?;
+
     for source in &mut page.entries {
         // The sinks and filters of a shared source may name other tenants.
         let is_shared = source.tenant.is_none();

@@ -37,6 +37,7 @@ pub(super) async fn list_tenants(
             entries,
         }));
     }
+
     let page = operator.live.tenants(after, paging.limit()).await?;
     Ok(Json(Page {
         entries: page.entries,
@@ -153,6 +154,7 @@ pub(super) async fn delete_tenant(
     if request.erase {
         caller.check(Rule::Global(&[Scope::DlqWrite, Scope::QuarantineWrite]))?;
     }
+
     let removal = match (request.erase, request.deliveries) {
         (true, _) => Removal::Erase,
         (false, Some(PendingDeliveries::DeadLetter)) => Removal::DeadLetter,
@@ -167,12 +169,14 @@ pub(super) async fn delete_tenant(
         }
         false => operator.live.delete_tenant(&tenant, removal).await,
     };
+
     if !dry_run && removed.is_ok() {
         // A new tenant of this name must not wait out its throttle.
         operator
             .probe_everywhere(Resume::of_tenant(&tenant))
             .await?;
     }
+
     match removed {
         Err(ChangeError::HasDeliveries(backlog)) => {
             Err(ApiError::conflict("tenant_has_deliveries")

@@ -51,6 +51,7 @@ impl RangeFilter {
         if until.is_some() && until < since {
             return Err(ApiError::field("until", "is earlier than `since`"));
         }
+
         Ok(Filter {
             source_id: self.source_id,
             id: self.id,
