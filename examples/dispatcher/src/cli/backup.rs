@@ -47,6 +47,7 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
         None => store_keys(&store.config).map_err(|problems| problems_in(&store.config, &problems)),
         Some(_) => Err("--store names no configuration".to_owned()),
     };
+
     let written = input
         .metadata()
         .map(|file| time(file.mtime().saturating_mul(1_000)));
@@ -55,6 +56,7 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
         Ok(restored) => restored,
         Err(error) => return could_not_start(&error),
     };
+
     let mut text = format!(
         "restored {}{}\n",
         describe(restored.contents),
@@ -71,6 +73,7 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
         text += &format!("the previous store is now {}\n", previous.display());
     }
     let exit = print(&text);
+
     if let Err(error) = restored.undone {
         warn(&format!(
             "could not compare the backup with the previous store: {error}"
@@ -84,6 +87,7 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
             restored.key_ids.join(" and ")
         ));
     }
+
     tell(
         &"pending hooks go to the destinations in the backup as soon as the service starts: start it \
           with `paused = true` under `[dispatch]`, repeat the changes made since the backup, then remove the \
@@ -185,6 +189,7 @@ fn location(args: StoreArgs) -> Result<Location, Error> {
         None => args.store,
     };
     let url = url.unwrap_or_else(|| DEFAULT_STORE.to_owned());
+
     let services = HostServices::new();
     match Location::parse(&url, |name| services.env(name)) {
         Ok(location) if location.is_shared() => Ok(location),

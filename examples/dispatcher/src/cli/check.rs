@@ -24,6 +24,7 @@ pub(super) async fn run(path: &Path, live: bool, registry: &Registry) -> Exit {
             return could_not_start(&problem);
         }
     }
+
     let sinks: Vec<&str> = config.sinks.iter().map(|sink| &*sink.name).collect();
     let (file, sinks) = (path.display(), sinks.join(", "));
     let summary = format!("{file}: {}; sinks: {sinks}\n", verdict());
@@ -47,9 +48,11 @@ async fn check_destinations(config: &Config, instance: &str) -> Exit {
     let tests = notified.map(|sink| test_notification(sink, instance, &config.services));
     let (mut checks, tests, probe) = tokio::join!(check_routes(config), join_all(tests), probe);
     checks.extend(tests);
+
     for warning in checks.iter().flat_map(SinkCheck::labelled_warnings) {
         warn(&escape(&warning));
     }
+
     let mut has_failed = checks.iter().any(|it| it.status == CheckStatus::Failed);
     let mut lines: Vec<String> = checks.iter().map(ToString::to_string).collect();
     match probe {
@@ -60,6 +63,7 @@ async fn check_destinations(config: &Config, instance: &str) -> Exit {
         }
         None => {}
     }
+
     let report: String = lines.iter().map(|line| escape(line) + "\n").collect();
     match print(&report) {
         Exit::Done if has_failed => Exit::CouldNotStart,

@@ -40,6 +40,7 @@ async fn listen(plan: &Plan, registry: &Registry) -> Result<()> {
     // SIGHUP stops it too, so that closing the terminal deletes the store.
     let signals = Signals::listen().context("cannot listen for signals")?;
     plan.check_variables()?;
+
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let store = format!("sqlite:{}", directory.path().join("hooks.db").display());
     let text = format!(
@@ -49,6 +50,7 @@ async fn listen(plan: &Plan, registry: &Registry) -> Result<()> {
     );
     let path = directory.path().join("dispatcher.toml");
     std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+
     let loaded = Loaded::read(&path, registry, |problems| anyhow!(describe(&problems)))?;
     // The banner explains an expiring signature, which is what `sinks` is warned of.
     for warning in &loaded.config.warnings {
@@ -133,6 +135,7 @@ impl Plan {
             None if self.handler_port == Some(default) => 0,
             None => choose(default),
         };
+
         let mut lines = vec![
             "[http]".to_owned(),
             r#"ip = "127.0.0.1""#.to_owned(),
@@ -141,6 +144,7 @@ impl Plan {
         ];
         let public_url = self.args.public_url.as_deref();
         lines.extend(public_url.map(|url| format!("public_url = {}", quoted(url))));
+
         lines.extend([
             "\n[admin]".to_owned(),
             format!("port = {}", port(self.args.admin_port, DEFAULT_ADMIN_PORT)),
@@ -149,6 +153,7 @@ impl Plan {
             format!("\n[sources.{}]", self.source()),
             format!("sinks = [{}]", quoted(SINK)),
         ]);
+
         if let Some(provider) = &self.provider {
             lines.push(format!("provider = {}", quoted(provider.name)));
             lines.push(from_variable(provider.credential, SECRET));
@@ -162,6 +167,7 @@ impl Plan {
         } else {
             lines.push(r#"verify.type = "none""#.to_owned());
         }
+
         lines.extend([
             format!("\n[sinks.{SINK}]"),
             r#"kind = "http""#.to_owned(),
@@ -192,6 +198,7 @@ impl Plan {
                 "test       dispatcher trigger {source} --url http://{admin}"
             ));
         }
+
         if provider.is_none() {
             lines.push("note       without --provider, every request is accepted".to_owned());
         }
@@ -205,6 +212,7 @@ impl Plan {
                 humantime::format_duration(expiry.tolerance)
             ));
         }
+
         lines.push("Enter resends the last hook. Ctrl-C stops and deletes the hooks.".to_owned());
         lines.join("\n")
     }

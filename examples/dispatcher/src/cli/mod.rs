@@ -66,6 +66,7 @@ pub async fn run(cli: Cli) -> Exit {
         Ok(registry) => registry,
         Err(error) => return could_not_start(&error),
     };
+
     let exit = match cli.command {
         #[cfg(feature = "dev-tools")]
         Command::Demo => dev::demo::run().await,
@@ -109,6 +110,7 @@ pub async fn run(cli: Cli) -> Exit {
             print(&String::from_utf8_lossy(&script))
         }
     };
+
     traces::flush().await;
     exit
 }

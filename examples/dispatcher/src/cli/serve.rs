@@ -97,12 +97,14 @@ pub(super) async fn run_loaded(
         instance,
         metrics,
     } = loaded;
+
     let settings = config.store.clone().unwrap_or_else(default_store);
     warn_of_second_store(path, &settings.location);
     let store = tokio::select! {
         store = open_store(&settings, &config.services) => store?,
         () = signals.next() => return Ok(()),
     };
+
     let service = tokio::select! {
         service = Service::start(path, config, &instance, &store, metrics) => service?,
         () = signals.next() => {
@@ -110,6 +112,7 @@ pub(super) async fn run_loaded(
             return Ok(());
         }
     };
+
     announce(Started {
         ingest_url: service.ingest_url.clone(),
         admin: service.admin,
@@ -157,6 +160,7 @@ impl Service {
         if store.backend().cluster().is_some() {
             config.settings.route_patience = ENQUEUE_PATIENCE;
         }
+
         let stop = Stop::new();
         let health = Health::new(instance, store.clone(), stop.clone());
         let live = Live::start(path, &mut config, store.clone()).await?;
@@ -169,6 +173,7 @@ impl Service {
             let serving = gateway::serve(settings, access, store.clone());
             gateway = Some(serving.await.map_err(Error::msg)?);
         }
+
         let is_paused = config.settings.paused;
         let private_headers = config.settings.private_headers.clone();
         let dispatcher = Arc::new(Dispatcher::new(
@@ -177,6 +182,7 @@ impl Service {
             config.services.clone(),
             config.settings,
         ));
+
         let access = live.admin_access();
         let operator = Arc::new(Operator {
             inspector: Inspector::new(
@@ -196,6 +202,7 @@ impl Service {
         let admin = admin::serve(config.admin, access, metrics, health, api)
             .await
             .map_err(Error::msg)?;
+
         operator.live.join().await?;
         if let Some(claims) = &config.claim_check {
             claim_check::reserve(claims, store, operator.live.routes()).await;
@@ -203,6 +210,7 @@ impl Service {
         if let Err(error) = store.backend().record_delivery_pause(is_paused).await {
             tracing::warn!(%error, "cannot record dispatch.paused; its time counts as retry time");
         }
+
         Ok(Self {
             operator,
             instance: instance.to_owned(),
@@ -226,6 +234,7 @@ impl Service {
         }
         let pid = std::process::id();
         lines.push(format!("reload   kill -HUP {pid}"));
+
         // A relative path names another store in another working directory.
         let location = match &store.location {
             Location::File(path) if path.is_file() => {
@@ -244,6 +253,7 @@ impl Service {
         let ingest = &self.capture.ingest();
         let release =
             |request, replay: String| async move { ingest.release(request, Some(&replay)).await };
+
         let mut background = JoinSet::new();
         background.spawn(signals.escalate(self.stop.clone(), self.drain_delay + DRAIN_TIMEOUT));
         background.spawn(operator.live.clone().follow());
@@ -254,6 +264,7 @@ impl Service {
         if let Some(hangups) = hangups {
             background.spawn(reload_on_hangup(Arc::clone(operator), hangups));
         }
+
         let dispatcher = Arc::clone(&operator.dispatcher);
         let serving = join(
             ingest_and_deliver(self.capture, dispatcher, &self.stop, self.drain_delay),
@@ -287,6 +298,7 @@ async fn bind_ingest(
     )
     .await
     .with_context(|| format!("cannot listen at {}", config.http.address))?;
+
     if store.backend().cluster().is_some() {
         let live = live.clone();
         capture.ingest().refresh_with(move || {
@@ -318,12 +330,14 @@ async fn ingest_and_deliver(
             // A slower request is still stored, and delivered after the next start.
             () = overdue => {}
         }
+
         stop_delivery.by(stop.deadline().unwrap_or_else(Instant::now));
         // A second signal brings the deadline forward.
         stop.deadline_passed().await;
         stop_delivery.by(Instant::now());
         std::future::pending().await
     };
+
     // On a worker thread, where the attempts that it spawns need not wake another thread.
     let stopped = stop_delivery.clone();
     let delivery = JoinSet::from_iter([async move { dispatcher.run(stopped).await }]);
@@ -331,6 +345,7 @@ async fn ingest_and_deliver(
         reports = delivery.join_all() => reports,
         never = ingest => never,
     };
+
     if let [report] = &*reports
         && !report.is_complete()
     {

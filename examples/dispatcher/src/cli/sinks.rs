@@ -15,6 +15,7 @@ pub(crate) fn list(registry: &Registry, as_json: bool) -> Exit {
         });
         return print(&format!("{:#}\n", plugins.collect::<Value>()));
     }
+
     let mut text = String::new();
     for plugin in registry.plugins() {
         text.push_str(&format!("{}: {}\n", plugin.kind, plugin.summary));

@@ -30,6 +30,7 @@ pub(crate) fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
         matches = command.try_get_matches_from(words);
     }
     let matches = matches.map_err(with_tip)?;
+
     if let Some((name @ ("send" | "backup" | "restore"), args)) = matches.subcommand()
         && args.value_source("config") == Some(ValueSource::DefaultValue)
         && (name == "send" || !args.contains_id("store"))
@@ -52,6 +53,7 @@ fn with_tip(mut error: clap::Error) -> clap::Error {
             "there is no command 'reload': run 'kill -HUP PID' with the process id of 'serve'\n";
         return clap::Error::raw(ErrorKind::InvalidSubcommand, message);
     }
+
     let is_stray = matches!(
         error.get(ContextKind::InvalidArg),
         Some(ContextValue::String(argument)) if !argument.starts_with('-')
@@ -59,6 +61,7 @@ fn with_tip(mut error: clap::Error) -> clap::Error {
     if error.kind() != ErrorKind::UnknownArgument || !is_stray {
         return error;
     }
+
     let partial = command().ignore_errors(true).try_get_matches().ok();
     let tip = match partial.as_ref().and_then(ArgMatches::subcommand_name) {
         Some("check" | "serve") => "to name the configuration file, use '--config <FILE>'",

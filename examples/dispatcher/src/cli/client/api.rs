@@ -153,6 +153,7 @@ impl Api {
             };
             let request = self.get(&[resource]).query(&Filtered { filter, options })?;
             let page: Page<T> = request.send().await?;
+
             entries.extend(page.entries);
             cursor = page.next_cursor;
             if entries.len() >= limit || cursor.is_none() {
@@ -230,6 +231,7 @@ impl Request<'_> {
         if let Some(body) = self.body {
             request = request.header(CONTENT_TYPE, "application/json").body(body);
         }
+
         let failed = |error| api.transport_error(error);
         let response = request.send().await.map_err(failed)?;
         let status = response.status();
@@ -237,6 +239,7 @@ impl Request<'_> {
         if status.is_success() {
             return Ok(body);
         }
+
         let Ok(body) = serde_json::from_slice::<ErrorBody>(&body) else {
             bail!("{}: status {status}", api.unexpected_response());
         };

@@ -40,11 +40,13 @@ impl Attempts<'_> {
                 self.paused.push(delivery.sink.clone());
             }
         }
+
         let is_awaited = |it: &DeliveryRecord| self.is_unattempted(it) && !self.is_paused(it);
         while self.deliveries(&hook).any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             hook = api.get(&["hooks", &id]).send().await?;
         }
+
         // The API reads a delivery before its failures, so its state may predate the last of them.
         if self
             .deliveries(&hook)
@@ -79,6 +81,7 @@ impl Attempts<'_> {
             notes.push("no sink selected this hook; see `dispatcher explain`".to_owned());
             output.exit = Exit::SomeNotDelivered;
         }
+
         for delivery in self.deliveries(hook) {
             if delivery.state == DeliveryState::Delivered {
                 continue;
@@ -90,6 +93,7 @@ impl Attempts<'_> {
                 ));
                 continue;
             }
+
             output.exit = Exit::SomeNotDelivered;
             if self.is_unattempted(delivery) {
                 notes.push(format!(
@@ -102,6 +106,7 @@ impl Attempts<'_> {
             let failure = self.new_failure(delivery);
             notes.extend(failure.and_then(|failure| expired_signature(hook, failure)));
         }
+
         output.with_notes(notes)
     }
 
@@ -150,12 +155,14 @@ async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
         };
         api.get(&["sinks"]).query(&query)?.send::<Status>().await
     };
+
     let (sink, status, config, nodes) = tokio::join!(
         api.get(&["sinks", sink]).send::<SinkStatus>(),
         status,
         api.get(&["config"]).send::<Value>(),
         api.get(&["nodes"]).send::<Nodes>(),
     );
+
     let has_peers = nodes.is_ok_and(|all| all.nodes.len() > 1);
     sink.is_ok_and(|sink| sink.paused_at.is_some())
         || status.is_ok_and(|status| status.paused_tenants.iter().any(|it| it == tenant))

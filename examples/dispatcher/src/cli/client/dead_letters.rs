@@ -41,6 +41,7 @@ pub(super) async fn discard(api: &Api, mut filter: DeliveryFilter) -> Result<Out
         // Spares the dead letters that arise meanwhile, which could also keep the loop going.
         filter.until = Some(Time::UnixMs(api.identity().await?.at));
     }
+
     let mut total = Discarded { deleted: 0 };
     loop {
         let request = api.request(Method::DELETE, &["dlq"]).query(&filter)?;
@@ -49,6 +50,7 @@ pub(super) async fn discard(api: &Api, mut filter: DeliveryFilter) -> Result<Out
             deleted => total.deleted += deleted,
         }
     }
+
     let mut output = Output::table(&total, ["DISCARDED"], [[total.deleted.to_string()]]);
     if total.deleted == 0 {
         output.exit = could_not_start(&"no dead letter matches");
@@ -75,10 +77,12 @@ async fn dead_letter_all(api: &Api, filter: DeliveryFilter, all: bool) -> Result
     let mut request = Filtered { filter, options };
     let mut dead_lettered = 0;
     let mut progressed_at = Instant::now();
+
     loop {
         let last: DeadLettered = api.post(&["dlq"]).json(&request)?.send().await?;
         dead_lettered += last.dead_lettered;
         request.options.as_of = Some(Time::UnixMs(last.as_of));
+
         if (last.in_flight == 0 && !last.more) || progressed_at.elapsed() > IN_FLIGHT_TIMEOUT {
             return Ok(DeadLettered {
                 dead_lettered,

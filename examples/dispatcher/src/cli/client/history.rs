@@ -21,6 +21,7 @@ pub(super) async fn show(api: &Api, id: &str) -> Result<Output> {
         Ok(body) => body_excerpt(&body),
         Err(error) => vec![format!("cannot read the body: {error:#}")],
     };
+
     let mut sections = vec![
         summary(&hook),
         deliveries(&hook),
@@ -31,6 +32,7 @@ pub(super) async fn show(api: &Api, id: &str) -> Result<Output> {
         body,
     ];
     sections.retain(|lines| !lines.is_empty());
+
     let filtered = "no sink selected this hook; `dispatcher resend` applies the current filters";
     Ok(Output::lines(&hook, sections.join(&String::new()))
         .with_notes(hook.filtered.then_some(filtered)))
@@ -112,6 +114,7 @@ fn failures(hook: &HookRecord) -> Vec<String> {
     if failures.is_empty() {
         return Vec::new();
     }
+
     failures.sort_by_key(|failure| failure.at);
     let rows = failures.iter().map(|failure| {
         [

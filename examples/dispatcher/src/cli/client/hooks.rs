@@ -27,12 +27,14 @@ pub(super) async fn resend(
         requested_at: api.identity().await?.at,
         paused: Vec::new(),
     };
+
     let sink = sink.clone();
     let request = api.post(&["hooks", &id, "resend"]);
     let hook: HookRecord = request.json(&Resend { sink })?.send().await?;
     if !waits {
         return Ok(Output::lines(&hook, attempts.table(&hook)));
     }
+
     let hook = attempts.wait(api, hook).await;
     let hook = hook.context("the resend was queued, but its result is unknown")?;
     Ok(attempts.judge(&hook, Output::lines(&hook, attempts.table(&hook))))
@@ -43,6 +45,7 @@ async fn hook_id(api: &Api, id: &str) -> Result<String> {
     if names::is_hook(api, id).await? {
         return Ok(id.to_owned());
     }
+
     let filter = HookFilter {
         search: Some(id.to_owned()),
         ..HookFilter::default()
@@ -71,10 +74,12 @@ pub(super) async fn explain(api: &Api, args: SampleArgs) -> Result<Output> {
         headers,
         body: body.unwrap_or_default(),
     };
+
     let result: Explanation = match &args.config {
         Some(path) => explain::offline(path, &sample)?,
         None => api.post(&["explain"]).json(&sample)?.send().await?,
     };
+
     let rows = result.sinks.iter().map(|sink| {
         let verdict = match (sink.selected, sink.undecided) {
             (true, false) => "selected",

@@ -80,6 +80,7 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
     if tenant == "default" || exists(api, &["tenants", tenant, "sinks"]).await? {
         return Ok(());
     }
+
     // A hook may name a tenant that no configuration mentions.
     let filter = HookFilter {
         tenant: Some(tenant.to_owned()),

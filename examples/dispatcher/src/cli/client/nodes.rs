@@ -8,6 +8,7 @@ use crate::admin::types::Nodes;
 
 pub(super) async fn list(api: &Api) -> Result<Output> {
     let all: Nodes = api.get(&["nodes"]).send().await?;
+
     let header = [
         "ID",
         "PROCESS",
@@ -32,6 +33,7 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
             joined(&node.failing_sinks),
         ]
     });
+
     let is_rollout = all
         .nodes
         .iter()

@@ -55,6 +55,7 @@ async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Outpu
         names::check_source(api, filter.source_id.as_deref()).await?;
         names::check_tenant(api, filter.tenant.as_deref()).await?;
     }
+
     let replay = replays::follow(api, replay).await?;
     let row = [
         replay.id.clone(),
@@ -66,6 +67,7 @@ async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Outpu
     ];
     let header = ["ID", "STATE", "MATCHED", "RELEASED", "DELIVERED", "DEAD"];
     let mut output = Output::table(&replay, header, [row]);
+
     if replay.state != ReplayState::Done || replay.dead > 0 {
         output.exit = Exit::SomeNotDelivered;
     } else if replay.moved == 0
@@ -96,6 +98,7 @@ async fn discard(api: &Api, mut filter: QuarantineFilter) -> Result<Output> {
         // Spares the requests that arrive meanwhile, which could also keep the loop going.
         filter.until = Some(Time::UnixMs(api.identity().await?.at));
     }
+
     loop {
         let request = api.request(Method::DELETE, &["quarantine"]);
         let batch: QuarantineDeleted = request.query(&filter)?.send().await?;
@@ -105,6 +108,7 @@ async fn discard(api: &Api, mut filter: QuarantineFilter) -> Result<Output> {
         total.deleted += batch.deleted;
         total.bytes += batch.bytes;
     }
+
     let row = [total.deleted.to_string(), total.bytes.to_string()];
     let mut output = Output::table(&total, ["DELETED", "BYTES"], [row]);
     if total.deleted == 0 {

@@ -36,6 +36,7 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
         names::check_source(api, source.as_deref()).await?;
         names::check_tenant(api, tenant.as_deref()).await
     };
+
     let dry_run = which.more.dry_run;
     let request = request(which, (!dry_run).then_some(rate.into()));
     let selects_dead_letters = matches!(request.filter, ReplayFilter::DeadLetters(_));
@@ -43,18 +44,21 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
         let preview = api.post(&["replays", "preview"]).json(&request)?;
         preview.send::<ReplayPreview>().await
     };
+
     // A name that is no longer configured may still select hooks.
     if let Err(unknown) = check_names().await
         && preview().await?.total == 0
     {
         return Err(unknown);
     }
+
     if dry_run {
         let preview = preview().await?;
         let row = [preview.total.to_string()];
         let note = (preview.total == 0 && selects_dead_letters).then_some(NO_DEAD_LETTERS);
         return Ok(Output::table(&preview, ["MATCHED"], [row]).with_notes(note));
     }
+
     let replay = submit(api, &request, rate).await?;
     Ok(report(&follow(api, replay).await?))
 }
@@ -78,6 +82,7 @@ fn request(mut which: WhichArgs<ReplayArgs>, rate: Option<i64>) -> ReplayRequest
             until: which.until.map(Time::Text),
         }),
     };
+
     let options = match to {
         Some(to) => ReplayMode::To(ReplayToOptions {
             to,
@@ -104,6 +109,7 @@ fn report(replay: &Replay) -> Output {
         optional(replay.error.as_ref()),
     ];
     let mut output = Output::table(replay, header, [row]);
+
     if replay.state != ReplayState::Done || replay.dead > 0 {
         output.exit = Exit::SomeNotDelivered;
     }
@@ -124,6 +130,7 @@ fn report(replay: &Replay) -> Output {
     if replay.skipped > 0 {
         output = output.with_notes([skipped(replay)]);
     }
+
     let notes: &[&str] = match (replay.total, replay.kind, &replay.filter.sink) {
         (0, ReplayKind::Dlq, None) => &[
             NO_DEAD_LETTERS,
@@ -234,6 +241,7 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
         escape(&replay.id),
         escape(&to.unwrap_or_default())
     ));
+
     let mut idle_polls: u32 = 0;
     let mut told = HashSet::new();
     while is_active(&replay) {
@@ -241,11 +249,13 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
         let is_stalled =
             idle_polls.is_power_of_two() && (idle_polls >= IDLE_POLLS || unsettled(&replay) <= 0);
         let is_settled = is_stalled && has_nothing_pending(api, &replay).await?;
+
         sleep(POLL_INTERVAL).await;
         let newer: Replay = api.get(&["replays", &replay.id]).send().await?;
         if is_settled {
             return Ok(newer);
         }
+
         if let Some(cause) = newer
             .waiting
             .as_ref()
@@ -253,6 +263,7 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
         {
             tell(&format!("waiting: {}", escape(cause)));
         }
+
         let is_idle = newer.state == ReplayState::Done && unsettled(&newer) == unsettled(&replay);
         idle_polls = if is_idle { idle_polls + 1 } else { 0 };
         replay = newer;
@@ -270,6 +281,7 @@ async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
     };
     let pending = api.list::<HookRecord>("hooks", &filter, None, MAX_INSPECTED_HOOKS);
     let page = names::if_permitted(pending.await)?;
+
     let hooks = page.iter().flat_map(|page| &page.entries);
     let mut deliveries = hooks.flat_map(|hook| &hook.deliveries);
     let is_pending = deliveries.any(|delivery| {
@@ -279,6 +291,7 @@ async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
     if is_pending || page.is_some_and(|page| page.next_cursor.is_none()) {
         return Ok(!is_pending);
     }
+
     let gives_up = replay.kind == ReplayKind::Quarantine || unsettled(replay) <= 0;
     if gives_up {
         warn(&"some deliveries may still be pending; see `dispatcher hooks --state waiting`");

@@ -46,6 +46,7 @@ pub(super) async fn run(
         search: id,
         key: None,
     };
+
     let show = async |id: &str| match which.more.body {
         true => history::body(api, id).await,
         false => history::show(api, id).await,
@@ -55,10 +56,12 @@ pub(super) async fn run(
     {
         return show(id).await;
     }
+
     let found = search(api, &filter, limit).await?;
     if found.entries.is_empty() {
         names::check_sink(api, filter.sink.as_deref()).await?;
     }
+
     match (&filter.search, &found.entries[..]) {
         (Some(id), []) => bail!(
             "no stored hook has the id or key `{id}` (hook_not_found); search bodies with --text, \
@@ -97,6 +100,7 @@ async fn search(api: &Api, filter: &HookFilter, limit: usize) -> Result<FoundHoo
         };
         let request = api.get(&["hooks"]).query(&Filtered { filter, options })?;
         let page: FoundHooks = request.send().await?;
+
         // Lists omit the request, and `--json` would print its fields as nulls.
         let without_request = |hook| HookRecord {
             request: None,
@@ -111,6 +115,7 @@ async fn search(api: &Api, filter: &HookFilter, limit: usize) -> Result<FoundHoo
             reached_at: page.scan.reached_at.or(found.scan.reached_at),
             complete: found.next_cursor.is_none(),
         };
+
         if found.scan.complete || found.entries.len() >= limit {
             return Ok(found);
         }
@@ -174,6 +179,7 @@ fn matches(found: &FoundHooks) -> Output {
             text,
         ]
     });
+
     let [id, source, tenant, received_at, deliveries, event_type, key] = HEADER;
     let header = [
         id,

@@ -31,6 +31,7 @@ pub(super) async fn resume(api: &Api, name: &str) -> Result<Output> {
     let Ok(before) = before else {
         return Ok(table(&sink));
     };
+
     let deadline = Instant::now() + ATTEMPT_TIMEOUT;
     loop {
         if let Some(error) = &sink.last_error
@@ -46,6 +47,7 @@ pub(super) async fn resume(api: &Api, name: &str) -> Result<Output> {
         if Instant::now() >= deadline {
             return Ok(table(&sink).with_notes(["resumed; the result is not known yet"]));
         }
+
         sleep(POLL_INTERVAL).await;
         match current().await {
             Ok(newer) => sink = newer,
@@ -82,6 +84,7 @@ pub(super) async fn lanes(api: &Api, query: LaneQuery) -> Result<Output> {
         names::check_sink(api, query.sink.as_deref()).await?;
         names::check_tenant(api, query.tenant.as_deref()).await?;
     }
+
     let header = [
         "SINK",
         "TENANT_ID",
@@ -103,6 +106,7 @@ pub(super) async fn lanes(api: &Api, query: LaneQuery) -> Result<Output> {
             optional(error.map(|error| &error.reason)),
         ]
     });
+
     let (shown, total) = (lanes.entries.len(), lanes.total);
     let more = (shown < total).then(|| format!("showing {shown} of {total} lanes; raise --limit"));
     Ok(Output::list(&lanes, header, rows).with_notes(more))
@@ -113,6 +117,7 @@ pub(super) async fn blocked_keys(api: &Api, filter: DeliveryFilter) -> Result<Ou
     if keys.entries.is_empty() {
         names::check_sink(api, filter.sink.as_deref()).await?;
     }
+
     let header = [
         "SINK",
         "TENANT_ID",

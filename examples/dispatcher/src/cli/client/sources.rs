@@ -43,6 +43,7 @@ async fn create(api: &Api, args: NewSourceArgs) -> Result<Output> {
         api.ensure_dry_run("/v1/tenants/{tenant}/sources", "post")
             .await?;
     }
+
     let request = api.post(&["tenants", &args.source.tenant, "sources"]);
     let request = request.query(&DryRun { dry_run })?;
     let view: SourceView = request.json(&definition(&args)?)?.send().await?;
@@ -55,6 +56,7 @@ async fn create(api: &Api, args: NewSourceArgs) -> Result<Output> {
     let checks = view.spec.get("checks").cloned().unwrap_or(json!([]));
     let checks: Vec<SinkCheck> = serde_json::from_value(checks)?;
     lines.extend(checks.iter().map(|check| format!("check of {check}")));
+
     let mut output = Output::lines(&view, lines);
     if checks.iter().any(|it| it.status == CheckStatus::Failed) {
         output.exit = Exit::CouldNotStart;
@@ -67,6 +69,7 @@ fn definition(args: &NewSourceArgs) -> Result<Map<String, Value>> {
     let file = args.file.as_deref().map(read_object).transpose()?;
     let mut keys = file.unwrap_or_default();
     keys.insert("name".to_owned(), json!(args.source.name));
+
     if let Some(provider) = &args.provider {
         let provider = Preset::find(provider).map_err(|error| anyhow!("--provider: {error}"))?;
         keys.insert("provider".to_owned(), json!(provider.name));
@@ -119,6 +122,7 @@ async fn delete(
         api.ensure_dry_run("/v1/tenants/{tenant}/sources/{name}", "delete")
             .await?;
     }
+
     let query = Filtered {
         filter: match dead_letter {
             true => json!({"deliveries": "dead_letter"}),
@@ -128,12 +132,14 @@ async fn delete(
     };
     let request = api.request(Method::DELETE, &source.path()).query(&query)?;
     let id = format!("{}.{}", source.tenant, source.name);
+
     if !dry_run {
         // The time that this takes grows with the backlog.
         request.without_timeout().bytes().await?;
         let result = json!({"source_id": id, "deleted": true});
         return Ok(Output::lines(&result, [format!("source {id}: deleted")]));
     }
+
     let preview: Removed = request.send().await?;
     let (count, or_more) = (
         preview.dead_lettered,

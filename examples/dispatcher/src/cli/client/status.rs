@@ -26,12 +26,14 @@ pub(super) async fn show(
         limit: Some(limit),
     };
     let mut status: Status = api.get(&["sinks"]).query(&query)?.send().await?;
+
     let mut lines = Vec::new();
     let hidden = status
         .problems
         .extract_if(.., |problem| Some(problem.level) < level)
         .count();
     let hidden = (hidden > 0).then(|| format!("less urgent problems not shown: {hidden}"));
+
     if status.level == Level::Ok {
         names::check_tenant(api, query.tenant.as_deref()).await?;
         lines.push("ok: No problems.".to_owned());
@@ -46,6 +48,7 @@ pub(super) async fn show(
                 .map(|command| format!("  $ {command}")),
         );
     }
+
     if !status.sinks.is_empty() {
         let header = ["SINK", "STATE", "WAITING", "DEAD", "DELIVERED_1H", "TO"];
         let rows = status.sinks.iter().map(|sink| {
@@ -61,6 +64,7 @@ pub(super) async fn show(
         lines.push(String::new());
         lines.extend(table_lines(header, rows));
     }
+
     let total = status.sinks_total;
     let more = (total > limit).then(|| format!("showing {limit} of {total} sinks; raise --limit"));
     let mut output = Output::lines(&status, lines).with_notes(more.into_iter().chain(hidden));
@@ -72,6 +76,7 @@ pub(super) async fn show(
 
 pub(super) async fn rejections(api: &Api, query: RejectionQuery) -> Result<Output> {
     let list: List<Rejections> = api.get(&["rejections"]).query(&query)?.send().await?;
+
     let header = [
         "SOURCE_ID",
         "TENANT_ID",
@@ -93,6 +98,7 @@ pub(super) async fn rejections(api: &Api, query: RejectionQuery) -> Result<Outpu
             time(rejected.last_at),
         ]
     });
+
     let explained = list.entries.iter().take(MAX_EXPLAINED).flat_map(explain);
     let more = (list.entries.len() > MAX_EXPLAINED).then_some("--json explains every row");
     Ok(Output::list(&list, header, rows)
@@ -108,6 +114,7 @@ fn explain(rejected: &Rejections) -> Vec<String> {
         format!("{source}, tenant {tenant}, {}:", rejected.reason),
         format!("  {}", rejected.advice),
     ];
+
     if let Some(sample) = &rejected.sample {
         let offset = sample
             .clock_offset_ms
@@ -137,6 +144,7 @@ pub(super) async fn activity(
         tenant,
     };
     let chart: Chart = api.get(&["series"]).query(&query)?.send().await?;
+
     let series = &chart.series;
     let columns = [
         &series.accepted,
@@ -158,6 +166,7 @@ pub(super) async fn activity(
     if rows.is_empty() {
         names::check_sink(api, query.sink.as_deref()).await?;
     }
+
     let header = [
         "FROM",
         "ACCEPTED",
@@ -191,6 +200,7 @@ pub(super) async fn outages(api: &Api, query: OutageQuery) -> Result<Output> {
 
 pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Result<Output> {
     let page: Page<SourceSummary> = api.list("sources", &filter, None, limit).await?;
+
     let header = [
         "SOURCE_ID",
         "TENANT_ID",
@@ -211,6 +221,7 @@ pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Re
             optional(sinks_of(source)),
         ]
     });
+
     let more = page
         .next_cursor
         .is_some()

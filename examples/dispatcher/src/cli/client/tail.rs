@@ -34,6 +34,7 @@ pub(crate) async fn run(admin_url: &str, sink: &str) -> Result<()> {
     };
     let (key_pressed, mut keys) = mpsc::channel(1);
     tokio::spawn(read_keys(key_pressed));
+
     let mut last_error = None;
     loop {
         let result = tokio::select! {
@@ -113,6 +114,7 @@ impl Tail {
                 print_hook(hook);
                 Reported::default()
             });
+
             if reported.progress != Progress::of(hook) {
                 let hook = read_with_failures(&self.api, id).await?;
                 reported.progress = Progress::of(&hook);
@@ -121,6 +123,7 @@ impl Tail {
                 }
             }
         }
+
         self.print_rejections().await
     }
 
@@ -150,6 +153,7 @@ impl Tail {
             if new <= 0 {
                 continue;
             }
+
             let advice = match &*group.reason {
                 "no_match" => format!("; is {SECRET} the sender's secret?"),
                 "missing_signature" => "; is --provider the sender?".to_owned(),
@@ -200,6 +204,7 @@ impl Reported {
             .iter()
             .filter(|it| it.at > self.failed_at)
             .collect();
+
         for failure in &new {
             print_line(
                 failure.at,
@@ -216,6 +221,7 @@ impl Reported {
                 tell(&"it will be retried");
             }
         }
+
         if delivery.state == DeliveryState::Delivered && delivery.ended_at != self.delivered_at {
             self.delivered_at = delivery.ended_at;
             let text = format!("{id}  {} ms", optional(delivery.took_ms));

@@ -46,6 +46,7 @@ pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
 
 async fn list(api: &Api, after: Option<String>, limit: usize) -> Result<Output> {
     let page: Page<TenantSummary> = api.list("tenants", &(), after, limit).await?;
+
     let header = [
         "TENANT",
         "MANAGED_BY",
@@ -64,6 +65,7 @@ async fn list(api: &Api, after: Option<String>, limit: usize) -> Result<Output> 
             optional(tenant.error.as_ref()),
         ]
     });
+
     let next = page.next_cursor.as_ref();
     let more = next.map(|last| format!("the list continues with --after {last}"));
     Ok(Output::list(&page, header, rows).with_notes(more))
@@ -109,12 +111,14 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
         .json(&TenantDefinition(read_object(file)?))?
         .send()
         .await?;
+
     let result = match (change.dry_run, change.created) {
         (true, _) => DRY_RUN,
         (false, true) => "created",
         (false, false) => "updated",
     };
     let mut lines = vec![format!("tenant {}: {result}", change.tenant)];
+
     for check in &change.checks {
         let sink = &check.sink;
         let status = match check.status {
@@ -126,6 +130,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
             None => format!("check of {sink}: {status}"),
         });
     }
+
     for backlog in &change.moves {
         let mut target = match backlog.to.is_empty() {
             true => variant(&backlog.outcome),
@@ -134,6 +139,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
         if let (Some(old), [_, ..]) = (&backlog.from_destination, &backlog.to_destinations[..]) {
             target += &format!(" (from {old} to {})", joined(&backlog.to_destinations));
         }
+
         let (from, pending) = (&backlog.from, backlog.pending);
         let or_more = if backlog.truncated { " or more" } else { "" };
         let dead = backlog.dead_letters;
@@ -146,6 +152,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
             ));
         }
     }
+
     let mut output = Output::lines(&change, lines);
     if change
         .checks
@@ -186,6 +193,7 @@ async fn delete(api: &Api, tenant: &str, options: DeleteTenant, dry_run: bool) -
         is_known || removed.erased > 0 || removed.truncated,
         "there is no tenant named `{tenant}`, and no hook was erased"
     );
+
     let header = ["TENANT", "DEAD_LETTERED", "ERASED"];
     let row = [
         removed.tenant.clone(),

@@ -11,6 +11,7 @@ pub(crate) async fn serve(address: SocketAddr, queues: &[String]) -> Exit {
         Ok(signals) => signals,
         Err(error) => return could_not_start(&format!("cannot listen for signals: {error}")),
     };
+
     let server = SqsServer::builder()
         .address(address)
         .development_mode(true)
@@ -22,6 +23,7 @@ pub(crate) async fn serve(address: SocketAddr, queues: &[String]) -> Exit {
         Ok(server) => server,
         Err(error) => return could_not_start(&format!("cannot listen on {address}: {error}")),
     };
+
     let mut lines = format!(
         "SQS at {} (access key test, secret test, any region)\n",
         server.endpoint()
@@ -35,6 +37,7 @@ pub(crate) async fn serve(address: SocketAddr, queues: &[String]) -> Exit {
     if print(&lines) != Exit::Done {
         return Exit::CouldNotStart;
     }
+
     signals.next().await;
     server.shutdown().await;
     Exit::Done

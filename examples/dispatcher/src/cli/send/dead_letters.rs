@@ -115,6 +115,7 @@ pub(super) fn dead_letter_line(delivery: &DueDelivery<Key>, error: &SinkError) -
     };
     let body = std::str::from_utf8(envelope.body()).ok();
     let headers = envelope.headers().iter();
+
     let line = DeadLetterLine {
         source_id: envelope.source_id(),
         tenant_id: envelope.tenant_id(),

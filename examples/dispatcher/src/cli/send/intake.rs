@@ -105,6 +105,7 @@ impl Intake {
             {
                 self.add(line, input.ordinal(), &mut batch).await;
             }
+
             self.store(batch.hooks, input.position())
                 .await
                 .with_context(|| {
@@ -124,6 +125,7 @@ impl Intake {
             }
             Line::TooLong(number) => (number, Err(too_long())),
         };
+
         let location = Location { line, ordinal };
         let mut hook = match parsed {
             Ok(hook) => hook,
@@ -132,6 +134,7 @@ impl Intake {
                 return self.diagnostics.rejected(location, problems);
             }
         };
+
         self.read.hooks += 1;
         let tenants = self.tenants.load_full();
         let source = tenants.source(&hook.envelope);
@@ -144,6 +147,7 @@ impl Intake {
             hook.envelope = hook.envelope.with_tenant(tenant);
         }
         self.diagnostics.accepted(location, &hook.warnings);
+
         match self.route(&hook, source, &tenants) {
             Ok(routed) => {
                 let mut warnings = Problems::new();
@@ -220,6 +224,7 @@ impl Intake {
                 self.outbox.writer.lock().await.filtered(&hook).await;
             }
         }
+
         // Reading does not wait for standard output: a task that holds the writer flushes it.
         if let Ok(mut writer) = self.outbox.writer.try_lock() {
             writer.flush().await;
@@ -248,6 +253,7 @@ fn new_hook(
             None => warnings.warn("dedupe_key", NO_EVENT_ID),
         }
     }
+
     // A hook that failed at several sinks has a line for each, all with the same id.
     new.adds_sinks = hook.is_dead_letter;
     new

@@ -106,6 +106,7 @@ async fn send_input(
     let path = args.input.display();
     let input = Input::open(&args.input, read).await;
     let input = input.map_err(|error| format!("cannot read {path}: {error}"))?;
+
     let stop = Stop::new();
     let mut output = Output {
         json: args.json,
@@ -121,6 +122,7 @@ async fn send_input(
             ));
         }
     }
+
     if let (Some(address), Some(metrics)) = (args.metrics_addr, metrics) {
         let health = Health::new("default", Store::Sqlite(store.clone()), stop.clone());
         let open_to_all = Access {
@@ -130,12 +132,14 @@ async fn send_input(
         let access = Arc::new(ArcSwap::from_pointee(open_to_all));
         admin::serve(address, access, metrics, health, None).await?;
     }
+
     if input.line() > 0 {
         let line = input.line();
         tell(&format!(
             "{path}: resuming an interrupted run after line {line}"
         ));
     }
+
     let signals = Signals::listen();
     let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
     tokio::spawn(signals.escalate(stop.clone(), DRAIN_TIME));
@@ -148,6 +152,7 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
     let config = Config::load_for_routing(path, registry, HostServices::new())
         .map_err(|problems| problems_in(path, &problems))?;
     config.warn(path);
+
     let store = config.store.clone().unwrap_or_else(default_store);
     warn_of_second_store(path, &store.location);
     if config.settings.paused {
@@ -157,6 +162,7 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
                 .to_owned(),
         );
     }
+
     let (service, sqlite) = Service::open(config, &Input::name_of(&args.input)).await?;
     if let Some(claims) = &service.config.claim_check {
         let store = Store::Sqlite(sqlite.clone());

@@ -51,6 +51,7 @@ impl Reported {
         if ended.is_empty() {
             return;
         }
+
         let mut writer = self.writer.lock().await;
         for Rerouted {
             sink,
@@ -202,6 +203,7 @@ impl Writer {
             self.summary.waiting = pending;
             return;
         }
+
         let mut unread = pending;
         let mut last = None;
         while let Ok(waiting) = store.waiting(last.as_ref()).await
@@ -219,6 +221,7 @@ impl Writer {
             unread = unread.saturating_sub(waiting.len() as u64);
             last = waiting.into_iter().last();
         }
+
         self.summary.unreported += unread;
         self.flush().await;
     }

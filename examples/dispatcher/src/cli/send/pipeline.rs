@@ -53,6 +53,7 @@ pub(super) async fn send(
     let shared = Store::Sqlite(store.clone());
     let (config, routes) = (&service.config, Arc::clone(&service.routes));
     shared.router().state.attach(&routes, Role::Send);
+
     let bar = progress_bar(output.json || output.quiet, store.clone());
     let outbox = Arc::new(Reported {
         store: store.clone(),
@@ -67,6 +68,7 @@ pub(super) async fn send(
             summary: Summary::default(),
         }),
     });
+
     let services = config.services.clone();
     let (for_dispatcher, mut settings) = (Arc::clone(&outbox), config.settings.clone());
     // What waits for a queue to be repaired has to last until then.
@@ -99,6 +101,7 @@ pub(super) async fn send(
         }
         read
     };
+
     // In one task, so that the intake sees the routes and the tenants change together.
     let read = tokio::select! {
         read = work => read,
@@ -110,6 +113,7 @@ pub(super) async fn send(
     {
         terminal::warn(&error);
     }
+
     stop.by(drain_deadline());
     let drained = delivering.await;
     outbox.report_rerouted().await;
@@ -117,6 +121,7 @@ pub(super) async fn send(
     writer.leave(&store).await;
     bar.finish_and_clear();
     writer.summary.read = read;
+
     match drained {
         Ok(report) if report.is_complete() => {}
         Ok(report) => terminal::warn(&format!(

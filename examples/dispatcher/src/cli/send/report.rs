@@ -168,6 +168,7 @@ impl fmt::Display for Summary {
             .map(|sink| sink.chars().count())
             .max()
             .unwrap_or(0);
+
         for ((sink, tenant), count) in &self.delivered {
             writeln!(f, "{sink:<width$}  delivered {count:>6}  tenant {tenant}")?;
         }
@@ -177,6 +178,7 @@ impl fmt::Display for Summary {
                 "{sink:<width$}  dead      {count:>6}  {class}: {code}: {reason}"
             )?;
         }
+
         write!(
             f,
             "{} hooks: {} delivered, {} dead-lettered",
@@ -237,6 +239,7 @@ pub(crate) fn progress_bar(hidden: bool, store: Sqlite) -> ProgressBar {
             ProgressDrawTarget::stderr()
         },
     );
+
     if let Ok(style) =
         ProgressStyle::with_template("{spinner} {pos} deliveries, {rate}, {elapsed}{waiting}")
     {
@@ -250,6 +253,7 @@ pub(crate) fn progress_bar(hidden: bool, store: Sqlite) -> ProgressBar {
         };
         bar.set_style(style.with_key("rate", rate).with_key("waiting", waiting));
     }
+
     bar.enable_steady_tick(Duration::from_millis(200));
     bar
 }

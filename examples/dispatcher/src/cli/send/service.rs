@@ -41,6 +41,7 @@ impl Service {
                 cause(&error)
             )
         })?;
+
         let observed = observed.unwrap_or_default();
         let (is_served, is_outdated) = (observed.is_served, observed.is_outdated);
         let is_unfinished = observed.unfinished_inputs.contains(input);
@@ -73,6 +74,7 @@ impl Service {
                 Err(cause) => return Err(cause),
             }
         }
+
         let store = match store {
             Some(store) => store,
             None => Sqlite::open(&Settings::default(), &config.services)?,
@@ -92,11 +94,13 @@ impl Service {
             // The run has locked the store.
             return std::future::pending().await;
         }
+
         let (mut delay, mut last_took, mut is_failing) = (POLL_INTERVAL, Duration::ZERO, false);
         loop {
             sleep(delay).await;
             let started = Instant::now();
             let result = self.catch_up(store, bar).await;
+
             // A busy machine slows some reads, and a large store all of them.
             let took = started.elapsed();
             let cost = took.min(std::mem::replace(&mut last_took, took));
@@ -107,6 +111,7 @@ impl Service {
                     POLL_INTERVAL
                 }
             };
+
             if let Err(error) = &result
                 && !is_failing
             {
@@ -125,9 +130,11 @@ impl Service {
         let Some(observed) = self.observer.poll().await? else {
             return Ok(());
         };
+
         let mut new = Tenants::load(&mut self.config, observed, Some(&self.routes));
         let deleted = new.succeed(&self.tenants.load());
         let new = Arc::new(new);
+
         // Before the routes change: another tenant may already have the name, and a backlog that
         // was paused first must not move on.
         let old = self.tenants.swap(Arc::clone(&new));
@@ -137,6 +144,7 @@ impl Service {
         for tenant in new.paused.difference(&old.paused) {
             store.set_tenant_paused(tenant, true).await?;
         }
+
         store.router().refresh().await?;
         let change = RouteChange::replace_all(std::mem::take(&mut self.config.routes));
         tokio::spawn(
@@ -153,6 +161,7 @@ impl Service {
                 .set_tenant_paused(tenant, new.paused.contains(tenant))
                 .await?;
         }
+
         let sinks = store.overview().await?.sinks.into_iter();
         let paused = sinks.filter(|sink| sink.paused_at.is_some());
         let paused = BTreeSet::from_iter(paused.map(|sink| sink.name.to_string()));
@@ -161,6 +170,7 @@ impl Service {
                 .set_paused(sink, new.paused_sinks.contains(sink))
                 .await?;
         }
+
         if !old.file_routes.is_empty() && new.file_routes != old.file_routes {
             let text = "the service has loaded a file with other routes, and this run keeps those \
                         of its own file: to follow them, stop it and send the rest again";

@@ -57,9 +57,11 @@ impl Tenants {
         {
             lost.remove(&row.key.tenant);
         }
+
         let routes = observed.routes.iter();
         let file_routes = routes.filter(|(_, route)| route.exists() && !route.is_managed);
         let file_routes = file_routes.cloned().collect();
+
         let renames = Renames::of_routes(observed.routes, &file.routes.sinks);
         let paused_sinks = observed.paused_sinks.iter();
         let paused_sinks = paused_sinks.map(|name| renames.own_name(name).to_owned());
@@ -83,6 +85,7 @@ impl Tenants {
                 (id, error)
             },
         );
+
         let default = RouteId::Tenant(DEFAULT_TENANT.to_owned());
         let default = config.routes.outline(&default);
         Self {
@@ -148,6 +151,7 @@ impl Tenants {
             );
             return Err(SinkError::config("TenantRemoved", text));
         }
+
         if let Some(error) = self.broken_route(hook) {
             let text = format!(
                 "a stored definition of tenant `{tenant}` is broken: use the service's \
@@ -155,6 +159,7 @@ impl Tenants {
             );
             return Err(SinkError::config("BrokenDefinition", text));
         }
+
         if self.lost.contains(tenant) && source.is_some_and(|source| source.tenant().is_none()) {
             let text = format!(
                 "the service has or had other sinks for tenant `{tenant}`, which is not defined \
@@ -162,6 +167,7 @@ impl Tenants {
             );
             return Err(SinkError::config("TenantRemoved", text));
         }
+
         if self.paused.contains(tenant) {
             let text = format!("the tenant `{tenant}` is paused: resume it, {SEND_AGAIN}");
             return Err(SinkError::config("TenantPaused", text));

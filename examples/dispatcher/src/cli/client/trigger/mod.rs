@@ -52,6 +52,7 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
         let url = url.context("--listener: expected a URL such as http://127.0.0.1:4000")?;
         target.listener = url.as_str().trim_end_matches('/').to_owned();
     }
+
     let headers = args.headers.iter().map(|header| parse_header(header));
     let hook = TestHook {
         path: target.path.clone(),
@@ -81,9 +82,11 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
     if let Some((exit, note)) = not_stored(&report, &receipt, &target) {
         return Ok(report.failure(exit, note));
     }
+
     let Some(observer) = observer else {
         return Ok(Output::lines(&report, report.lines()));
     };
+
     let mut attempts = Attempts::default();
     let followed = async {
         let observer = observer?;
@@ -126,6 +129,7 @@ async fn post(target: &Target, request: hyper::Request<Vec<u8>>) -> Result<Repor
             error.root_cause()
         )
     };
+
     let (head, body) = request.into_parts();
     let request = client.post(format!("{}{}", target.listener, head.uri));
     let response = request.headers(head.headers).body(body).send().await;

@@ -149,6 +149,7 @@ pub(super) async fn resolve(args: &TriggerArgs, file: Option<&File>) -> Result<T
     }
     let keys = file.expand(&key, keys.0);
     let keys = keys.map_err(|error| anyhow!("{error}; or set {SECRET} to the source's secret"))?;
+
     let sender = Sender::new(&id, SenderKeys(keys), http);
     Ok(Target {
         sender: sender.map_err(|problems| invalid(&key, &problems))?,
@@ -219,11 +220,13 @@ async fn find_source(api: &Api, args: &TriggerArgs) -> Result<SourceSummary> {
         let page: Page<SourceSummary> = api.list("sources", &filter, None, limit).await?;
         anyhow::Ok(page.entries)
     };
+
     let mut matches = list(Some(&args.source), MAX_SOURCES).await?;
     let position = |id: String| matches.iter().position(|it| it.source_id == id);
     if let Some(index) = candidate_ids(args).find_map(position) {
         return Ok(matches.swap_remove(index));
     }
+
     let others = list(None, MAX_SUGGESTIONS).await?;
     let names = others.iter().map(|source| source.source_id.as_str());
     let problem = unknown("source", &args.source, names);
@@ -242,6 +245,7 @@ fn from_service(found: Found) -> Result<Target> {
         })?;
         *slot = secret.into();
     }
+
     let settings = HttpSettings {
         public_url: found.public_url,
         ..HttpSettings::default()

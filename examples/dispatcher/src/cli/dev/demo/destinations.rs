@@ -32,6 +32,7 @@ impl Destinations {
         for tenant in TENANTS {
             make_queue(&sqs, tenant.queue).await.map_err(Error::msg)?;
         }
+
         let posted = Posted::default();
         let router = Router::new()
             .route("/hooks", post(record))

@@ -79,6 +79,7 @@ async fn demo() -> Result<Exit> {
     let senders = Senders::new(client, service.ingest_url());
     send_hooks(senders, &mut service, &destinations).await?;
     until("all deliveries to end", || service.is_drained()).await?;
+
     let report = report(&destinations)?;
     let cause = service.dead_letter().await?;
     let exit = print(&format!(
@@ -112,6 +113,7 @@ async fn send_hooks(
         senders.spawn(tenant.name, 0..HOOKS_PER_TENANT - later);
     }
     senders.spawn(MISCONFIGURED, 0..1);
+
     for (number, step) in (1..).zip(STEPS) {
         let accepted = senders.wait_for(number * HOOKS / (STEPS.len() + 1)).await?;
         let done = match step {
@@ -135,6 +137,7 @@ async fn send_hooks(
         };
         tell(&format!("{accepted:>6} hooks accepted: {done}"));
     }
+
     senders.wait_for(HOOKS).await?;
     let seconds = started.elapsed().as_secs_f64();
     tell(&format!(
@@ -158,6 +161,7 @@ fn report(destinations: &Destinations) -> Result<String> {
             "{name:<10}{sink:<16}{HOOKS_PER_TENANT:>10}{arrived:>10}{duplicates:>12}\n"
         ));
     }
+
     let after = destinations.posted();
     let before = destinations.received_by(&SWAPPED).len() - after;
     table.push_str(&format!(

@@ -65,6 +65,7 @@ impl Shared {
         let body = format!(r#"{{"action":"opened","owner":"{tenant}","number":{number}}}"#);
         let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
         let signature = format!("sha256={}", hex::encode(hmac::sign(&key, body.as_bytes())));
+
         loop {
             let url = self
                 .url
@@ -82,6 +83,7 @@ impl Shared {
                 _ => sleep(Duration::from_millis(50)).await,
             }
         }
+
         self.accepted.fetch_add(1, Ordering::Relaxed);
     }
 }

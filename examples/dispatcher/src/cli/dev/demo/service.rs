@@ -29,6 +29,7 @@ impl Service {
         let path = directory.path().join("dispatcher.toml");
         std::fs::write(&path, CONFIG)
             .with_context(|| format!("cannot write {}", path.display()))?;
+
         let program = std::env::current_exe().context("cannot find this program")?;
         let mut command = Command::new(program);
         command
@@ -41,6 +42,7 @@ impl Service {
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
+
         let mut service = Self {
             command,
             child: None,
@@ -56,6 +58,7 @@ impl Service {
     /// Returns once the new process accepts hooks.
     pub(super) async fn restart(&mut self) -> Result<()> {
         self.kill().await;
+
         let mut child = self
             .command
             .spawn()
@@ -65,6 +68,7 @@ impl Service {
             .take()
             .context("cannot read the log of `dispatcher serve`")?;
         self.child = Some(child);
+
         let (mut lines, mut log) = (BufReader::new(stderr).lines(), Vec::new());
         while let Some(line) = lines.next_line().await? {
             if let Some(url) = line.strip_prefix("hooks    POST ") {

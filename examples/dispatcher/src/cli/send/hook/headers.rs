@@ -30,6 +30,7 @@ pub(super) fn parse(json: Json<'_>) -> Result<Vec<HeaderField>, HeadersError> {
             .map(pair)
             .collect::<Result<_, _>>()?
     };
+
     let mut headers = Vec::new();
     for (name, values) in entries {
         if name.len() > MAX_NAME_BYTES {

@@ -125,6 +125,7 @@ impl<'a> Object<'a> {
         if source.is_empty() {
             self.problems.add("source_id", "is missing");
         }
+
         let id = self.id().unwrap_or_else(|| services.new_envelope_id());
         let received_at = self
             .received_at(is_dead_letter)
@@ -144,6 +145,7 @@ impl<'a> Object<'a> {
         {
             envelope = envelope.with_headers(headers);
         }
+
         let mut headers = envelope.headers().iter();
         let declared = headers.find(|header| header.name().eq_ignore_ascii_case("content-type"));
         let declared = declared.map(|header| header.value().trim().to_owned());
@@ -153,6 +155,7 @@ impl<'a> Object<'a> {
         } else if self.get("body").is_some_and(|body| !body.is_string()) {
             envelope = envelope.with_content_type("application/json");
         }
+
         if let Some(key) = self.text("dedupe_key") {
             envelope = envelope.with_dedupe_key(key);
         }

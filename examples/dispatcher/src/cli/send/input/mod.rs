@@ -66,6 +66,7 @@ impl Input {
                 tokio::io::stdin(),
             )));
         }
+
         let mut input = Self::open_file(path).await?;
         if let Some(position) = read {
             match input.stream.skip_to(position.bytes).await {

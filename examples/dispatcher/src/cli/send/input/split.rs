@@ -169,6 +169,7 @@ impl Splitter {
             }
             return Ok(false);
         }
+
         match (self.quoting, byte) {
             (Quoting::Outside, b'{') => self.depth += 1,
             (Quoting::Outside, b'}') => self.depth -= 1,
