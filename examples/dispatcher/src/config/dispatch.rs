@@ -79,6 +79,7 @@ impl RawDispatch {
                 );
             }
         }
+
         if let Some(count) = self.max_inflight.and_then(NonZeroUsize::new) {
             settings.max_inflight = count;
         }
@@ -91,6 +92,7 @@ impl RawDispatch {
                 "has no effect, because deliveries in backoff use no capacity; remove it",
             );
         }
+
         settings.retry = super::under("dispatch.retry", problems, |problems| {
             self.retry.validate(settings.retry, problems)
         });

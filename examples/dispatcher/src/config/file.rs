@@ -162,6 +162,7 @@ impl ConfigFile {
         if let Some(limit) = concurrency.and_then(Concurrency::fixed) {
             services = services.with_sink_concurrency(limit);
         }
+
         let (mut sinks, mut built) = (BTreeMap::new(), BTreeMap::new());
         for (name, table) in raw.sinks.unwrap_or_default() {
             under(&format!("sinks.{name}"), problems, |problems| {
@@ -189,6 +190,7 @@ impl ConfigFile {
         routes.set_sinks(&built);
         let notify = raw.notify.map(|it| it.validate(&built, &routes, problems));
         mistakes::warn_of_routes(&built, &routes, notify.as_ref(), problems);
+
         let definitions = Definitions {
             registry: factory.registry.clone(),
             notify,
@@ -202,6 +204,7 @@ impl ConfigFile {
             source_defaults,
             startup_sections: STARTUP_SECTIONS.map(|name| fingerprint(&document.value[name])),
         };
+
         let read = |file: &_, problems: &mut _| drop(read_options::<RawConfig>(file, problems));
         mistakes::explain(&document.value, read, problems);
         let config = Config {

@@ -110,6 +110,7 @@ impl RawAuth {
                     continue;
                 }
             };
+
             match token.digest() {
                 Some(digest) => {
                     if !access.add(digest, Arc::new(grant)) {
@@ -126,6 +127,7 @@ impl RawAuth {
                 ),
             }
         }
+
         let problem = match (self.mode.as_deref(), self.tokens.is_empty()) {
             (Some("token"), true) => "`token` requires at least one entry in `tokens`",
             (Some("none"), false) => "`none` conflicts with `tokens`; remove one of them",
@@ -184,6 +186,7 @@ impl RawClaimCheck {
             // If both sections list a token, the gateway's entry applies.
             access.add(*digest, admin.grant(digest));
         }
+
         let ip = listen_ip(section, self.ip.as_deref(), &access, problems);
         let url = self.url.as_deref().unwrap_or_default();
         let bodies = ObjectClaimCheck::at_url(url);

@@ -178,6 +178,7 @@ impl Compiler {
             }
             None => (self.route_tenant(key, spec, &mut list, &mut problems), None),
         };
+
         let is_routable = problems.is_empty();
         problems.add_all_under("", list.build_problems);
         if !is_routable {

@@ -49,6 +49,7 @@ fn explain_misplaced(value: &Value, path: &str, read: Reader, problems: &mut Pro
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
         explain_misplaced(item, &format!("{path}[{index}]"), read, problems);
     }
+
     for (name, member) in value.as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
         let settings = member.as_object().filter(|_| SECTIONS.contains(&&**name));
@@ -99,11 +100,13 @@ pub(super) fn warn_of_routes(
             problems.warn(format!("sinks.{name}"), text);
         }
     }
+
     if !notified.is_empty() && notified.iter().all(|name| routes.uses(name)) {
         let text = "each of these sinks also receives hooks, so its consumer gets notifications \
                     among them, and none arrives while it is down: add a sink that no route uses";
         problems.warn("notify.sinks", text);
     }
+
     let mut spellings = BTreeMap::new();
     for (name, tenant) in &routes.tenants {
         if let Some(other) = spellings.insert(name.to_ascii_lowercase(), name) {

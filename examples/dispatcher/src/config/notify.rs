@@ -57,6 +57,7 @@ impl RawNotify {
         if self.sinks.is_empty() {
             problems.add("notify.sinks", NO_SINKS);
         }
+
         let mut sinks: Vec<NamedSink> = Vec::new();
         for name in &self.sinks {
             match configured.get(name) {
@@ -74,12 +75,14 @@ impl RawNotify {
                 Some(found) => sinks.push(found.sink.clone()),
             }
         }
+
         let after = self.after.as_deref().map(value::duration);
         let after = after.and_then(|after| problems.ok_at("notify.after", after));
         let after = after.unwrap_or(DEFAULT_AFTER);
         if !AFTER_RANGE.contains(&after) {
             problems.add("notify.after", "expected a duration from 1s to 1d");
         }
+
         NotifySettings {
             sinks,
             level: self.level,

@@ -44,6 +44,7 @@ impl RawRestrictions {
         for sink in file_sinks {
             restrictions.allow_endpoints_of(&sink.kind, &sink.options);
         }
+
         for (index, url) in self.allow_endpoints.iter().enumerate() {
             if let Err(error) = restrictions.allow_endpoint(url) {
                 let path = format!("managed_sinks.allow_endpoints[{index}]");
@@ -59,12 +60,14 @@ impl RawRestrictions {
         for path in &self.allow_paths {
             restrictions.allow_path(path);
         }
+
         if self.allow_private == Some(false) {
             restrictions.deny_private_addresses();
         }
         if self.allow_host_identity == Some(false) {
             restrictions.deny_host_identity();
         }
+
         let for_requests = services.clone().with_restrictions(restrictions.clone());
         restrictions.allow_path("/");
         ManagedServices {

@@ -147,6 +147,7 @@ impl FileRoutes {
             .split_once('.')
             .filter(|(tenant, _)| raw.tenant.as_deref() == Some(tenant));
         problems.check_name(&path, own_name.map_or(id, |(_, name)| name));
+
         let routed = under(&path, problems, |problems| {
             let mut own = Vec::new();
             let routed = route_source(id, raw, defaults, problems, |has_event_type, problems| {
@@ -164,6 +165,7 @@ impl FileRoutes {
             }
             routed
         });
+
         if let Some(tenant) = &raw.tenant {
             self.tenants.entry(tenant.clone()).or_default();
         }
@@ -181,9 +183,11 @@ impl FileRoutes {
     ) {
         let path = format!("tenants.{id}");
         problems.check_name(&path, id);
+
         let expiring_header = self.expiring_header(id).map(str::to_owned);
         let tenant = self.tenants.entry(id.to_owned()).or_default();
         tenant.is_declared = true;
+
         let table = std::mem::take(&mut self.table);
         self.table = match &raw.sinks {
             Some(entries) => {
@@ -242,9 +246,11 @@ pub(super) fn route_source(
     let source = raw.validate(id, problems);
     source.check_public_url(&defaults.http, problems);
     source.check_retention(defaults.keep, problems);
+
     let sinks = sinks(!source.event_type().is_empty(), problems);
     let forwarding = header_forwarding(raw.forward_headers.as_ref(), problems);
     let expiring_header = source.expiring_header(&forwarding).map(str::to_owned);
+
     let mut route = RouteTable::new()
         .with_source(id, sinks, forwarding)
         .with_event_type(id, source.event_type().iter().cloned());
@@ -263,6 +269,7 @@ pub(super) fn route_source(
         });
         route = route.with_retry(id, retry);
     }
+
     RoutedSource {
         source: Arc::new(source),
         route,
@@ -280,6 +287,7 @@ fn resolve_sinks(
     if entries.is_empty() {
         problems.add("sinks", NO_SINKS);
     }
+
     let mut resolved: Vec<NamedSink> = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
         let path = format!("sinks[{index}]");
@@ -288,6 +296,7 @@ fn resolve_sinks(
         let filter = under(&path, problems, |problems| {
             read_filter(filter, has_event_type, problems)
         });
+
         match sinks.get(&name) {
             None => {
                 let known = sinks.keys().map(String::as_str);
@@ -299,6 +308,7 @@ fn resolve_sinks(
             Some(configured) => resolved.push(with_filter(configured.sink.clone(), filter)),
         }
     }
+
     let durable = |sink: &NamedSink| sinks.get(sink.name())?.info.durable;
     warn_if_volatile(&Vec::from_iter(resolved.iter().map(durable)), problems);
     resolved
@@ -361,6 +371,7 @@ fn header_forwarding(value: Option<&Value>, problems: &mut Problems) -> HeaderFo
         problems.add("forward_headers", text);
         return HeaderForwarding::none();
     };
+
     let forwarding = HeaderForwarding::Only(names);
     for name in forwarding.unmatchable() {
         problems.warn(

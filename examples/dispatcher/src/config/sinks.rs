@@ -85,6 +85,7 @@ impl SinkFactory {
         let schema = self.registry.schema(&kind).unwrap_or(&unknown_plugin);
         let delivery = DeliveryKeys::extract(&mut options, schema, problems);
         normalize(&mut options, schema.as_json(), problems);
+
         for path in schema.literal_placeholders(&options) {
             problems.warn(path, "{tenant_id} is not expanded in this option");
         }
@@ -96,6 +97,7 @@ impl SinkFactory {
         for option in unknown_placeholders(schema, &options) {
             problems.warn(option, UNKNOWN_PLACEHOLDER);
         }
+
         let services = DeliveryKeys::services_for(&delivery, services);
         let mut setting = match services.adaptive_concurrency() {
             true => "auto".to_owned(),
@@ -107,6 +109,7 @@ impl SinkFactory {
             setting.push_str(" without the host identity");
         }
         let key = contain_panic(|| self.registry.key(&kind, &options, &services));
+
         SinkDefinition {
             name: name.to_owned(),
             kind,
@@ -153,6 +156,7 @@ impl SinkFactory {
                 NamedSink::unavailable(&**name)
             }
         };
+
         let (mut to, mut address) = (String::new(), String::new());
         if let Some(schema) = definition.schema() {
             sink = sink.with_destination(format!("{kind}:{}", schema.identity(options).to_hex()));
@@ -162,6 +166,7 @@ impl SinkFactory {
                 None => schema.describe(options),
             };
         }
+
         ConfiguredSink {
             address,
             is_unsigned: definition.is_unsigned(),
@@ -259,6 +264,7 @@ impl SinkDefinition {
             };
             return problems.add("kind", format!("{text}; {hint}"));
         }
+
         let mut found = error.into_problems();
         if let Some(schema) = self.schema() {
             DeliveryKeys::suggest_keys(schema, &mut found);
@@ -278,6 +284,7 @@ impl SinkDefinition {
         if !is_adaptive && !needs_order {
             return;
         }
+
         let guarantees = match self.is_template().then(|| self.sample()) {
             Some(Ok(sample)) => sample.sink.guarantees(),
             _ => sink.guarantees(),

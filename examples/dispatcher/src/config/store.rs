@@ -63,6 +63,7 @@ impl RawStore {
                 Err(error) => problems.add("store.url", error.to_string()),
             }
         }
+
         if let Some(keep) = &self.keep {
             match value::duration(keep) {
                 Ok(keep) => settings.keep = keep,
@@ -70,11 +71,13 @@ impl RawStore {
             }
         }
         settings.keep_bytes = self.keep_bytes.unwrap_or(settings.keep_bytes);
+
         match self.max_connections {
             Some(count @ Settings::MIN_CONNECTIONS..=1_000) => settings.max_connections = count,
             Some(_) => problems.add("store.max_connections", "expected a number from 4 to 1000"),
             None => {}
         }
+
         if let Some(keys) = &self.secrets_key {
             match SecretsKeys::parse(keys.expose()) {
                 Ok(keys) => settings.secrets_keys = keys,
@@ -104,6 +107,7 @@ pub(crate) fn warn_of_second_store(config: &Path, location: &Location) {
         let used = path.canonicalize().or_else(|_| std::path::absolute(&path));
         Some((used.ok()?, other)).filter(|(used, other)| used != other)
     };
+
     if let Some((used, other)) = paths() {
         warn(&format!(
             "{}: store.url: a relative path starts at the working directory, so the store is {}, \

@@ -44,6 +44,7 @@ pub(crate) fn restore_sinks(request: &mut Spec, stored: &Spec, registry: &Regist
         let (_, original) = matches.next()?;
         matches.next().is_none().then_some(original)
     };
+
     let sinks = request.get_mut("sinks").and_then(Value::as_array_mut);
     for sink in sinks.into_iter().flatten() {
         // Sinks without names may differ only in their filters once they are redacted.

@@ -77,6 +77,7 @@ impl<'a> SinkList<'a> {
         if values.is_empty() {
             problems.add("sinks", NO_SINKS);
         }
+
         let mut entries = Vec::new();
         for (index, value) in values.iter().enumerate() {
             let path = format!("sinks[{index}]");
@@ -84,6 +85,7 @@ impl<'a> SinkList<'a> {
                 self.read_entry(&path, value, has_event_type, problems)
             }));
         }
+
         let names: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
         for mut entry in entries {
             if names.iter().filter(|name| **name == entry.name).count() > 1
@@ -94,6 +96,7 @@ impl<'a> SinkList<'a> {
             self.check_unique(&entry, problems);
             self.add(entry);
         }
+
         warn_if_volatile(&self.durable, problems);
         self.sinks.clone()
     }
@@ -109,6 +112,7 @@ impl<'a> SinkList<'a> {
         let kind = table.get("kind").and_then(Value::as_str);
         let is_configured = kind == Some(CONFIGURED);
         let schema = kind.and_then(|kind| self.compiler.file.registry.schema(kind));
+
         // A plugin keeps the keys of its own schema.
         let mut take = |key: &str| match schema {
             Some(schema) if schema.has_option(key) => None,
@@ -116,6 +120,7 @@ impl<'a> SinkList<'a> {
         };
         let filter = read_filter(take("filter"), has_event_type, problems);
         let name = take("name");
+
         if is_configured {
             for key in table.keys().filter(|key| *key != "kind") {
                 let text = unknown("key", key, ["filter", "kind", "name"]);
@@ -145,6 +150,7 @@ impl<'a> SinkList<'a> {
         {
             options = own;
         }
+
         let factory = &self.compiler.factory;
         let definition = factory.define("", options, self.services, problems);
         let name = name.and_then(|name| read_name(&name, problems));
@@ -205,6 +211,7 @@ impl<'a> SinkList<'a> {
             self.durable.push(None);
             NamedSink::unavailable(entry.name)
         };
+
         self.build_problems.add_all_under(&entry.path, problems);
         self.sinks.push(with_filter(sink, entry.filter));
     }
@@ -228,6 +235,7 @@ fn read_table(
             return None;
         }
     };
+
     if kind_of(&table, registry) == table.get("type")
         && let Some(kind) = table.remove("type")
         && let Some(other) = table.insert("kind".to_owned(), kind)
