@@ -81,6 +81,7 @@ impl Endpoint {
         if !options.trim().is_empty() {
             config.options(format!("{options} -c {OPTIONS_MARKER}=on"));
         }
+
         Ok(Self {
             address,
             config,
@@ -131,6 +132,7 @@ fn for_address(server: &Config, address: &Address) -> Config {
         .load_balance_hosts(server.get_load_balance_hosts())
         .keepalives(server.get_keepalives())
         .keepalives_idle(server.get_keepalives_idle());
+
     if let Some(hostaddr) = address.hostaddr {
         config.hostaddr(hostaddr);
     }

@@ -52,6 +52,7 @@ impl Connector {
             }
             Ok(())
         };
+
         timeout(TIMEOUT, check)
             .await
             .map_err(|_| ConnectError::Timeout)?

@@ -83,6 +83,7 @@ fn load(options: &TlsOptions, negotiation: SslNegotiation) -> Result<MakeRustlsC
                 .with_custom_certificate_verifier(Arc::new(verifier))
         }
     };
+
     let mut config = match &options.cert {
         Some(cert) => {
             let identity = identity(cert, options.key.as_ref().unwrap_or(cert), &provider)?;

@@ -59,6 +59,7 @@ impl Verifier {
                 self.algorithms.all,
             );
         }
+
         let validity = decode(certificate)?.validity;
         if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet.into());
@@ -77,6 +78,7 @@ fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Resul
     if extensions.any(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME) {
         return verify_server_name(&ParsedCertificate::try_from(certificate)?, name);
     }
+
     let mut subject = decoded.subject.0.iter().flat_map(|part| part.0.iter());
     match subject.find(|attribute| attribute.oid == COMMON_NAME) {
         Some(common)
