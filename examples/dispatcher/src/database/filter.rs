@@ -86,6 +86,7 @@ pub(crate) fn matches(
     let source = "(SELECT source FROM hooks WHERE seq = d.hook) = ?";
     let id = "d.hook IN (SELECT seq FROM hooks WHERE id = ?)";
     let class = format!("{ERROR_CLASS} = ?");
+
     [
         format!("d.state = {state}"),
         and_sink(db, values, "d.sink", filter.sink.as_deref()),
