@@ -71,6 +71,7 @@ impl Access {
         {
             return Err(ApiError::new(StatusCode::FORBIDDEN, "cross_origin"));
         }
+
         if self.tokens.is_empty() {
             // Else a site could give its own name this address, and read everything.
             return match self.is_behind_proxy || is_address(host) {
@@ -78,6 +79,7 @@ impl Access {
                 false => Err(ApiError::new(StatusCode::FORBIDDEN, "unknown_host")),
             };
         }
+
         let shown = text(header::AUTHORIZATION).and_then(token);
         let shown: Option<[u8; 32]> = shown.map(|token| Sha256::digest(token).into());
         // Digests tell nothing of a token, however long they take to compare.

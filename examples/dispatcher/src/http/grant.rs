@@ -135,6 +135,7 @@ impl Grant {
                 }
             }
         }
+
         if scopes.is_empty() {
             return Err(ScopeError::Empty);
         }
