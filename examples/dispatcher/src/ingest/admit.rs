@@ -46,11 +46,13 @@ impl Intake {
             })
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
         routed.count();
+
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
         *hook.selection = Some(Selection {
             routes,
             undecided: routed.undecided,
         });
+
         if let Some(dedupe) = dedupe {
             match dedupe.key(&request.head.headers, routed.key) {
                 Some(key) => {
@@ -70,6 +72,7 @@ fn describe(envelope: Envelope, head: &Parts, source: &Source) -> Envelope {
     let query_header = source.query_header.as_ref();
     let query = query_header
         .and_then(|name| Some(HeaderField::new(name.as_str(), target.split_once('?')?.1)));
+
     let headers = head.headers.iter().filter_map(|(name, value)| {
         let is_kept = is_needed_for_delivery(name.as_str(), value.as_bytes())
             && !holds_token(name, source)
@@ -78,6 +81,7 @@ fn describe(envelope: Envelope, head: &Parts, source: &Source) -> Envelope {
     });
     let mut kept = Vec::with_capacity(head.headers.len() + 1);
     kept.extend(headers.chain(query));
+
     let mut envelope = envelope
         .with_request(head.method.as_str(), target)
         .with_headers(kept);

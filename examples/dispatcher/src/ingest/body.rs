@@ -62,6 +62,7 @@ impl Memory {
         };
         let mut read = Vec::new();
         let deadline = Instant::now() + limits.body_timeout;
+
         while !body.is_end_stream() {
             let patience = deadline.min(Instant::now() + limits.read_timeout);
             let frame = match timeout_at(patience, body.frame()).await {
@@ -75,9 +76,11 @@ impl Memory {
             let Ok(chunk) = frame.into_data() else {
                 continue;
             };
+
             if read.len() + chunk.len() > limits.max_body_bytes {
                 return Err(ApiError::too_large(limits.max_body_bytes));
             }
+
             let capacity = read.capacity();
             if read.len() + chunk.len() > capacity {
                 // Doubling would take up to twice the memory.
@@ -88,6 +91,7 @@ impl Memory {
             }
             read.extend_from_slice(&chunk);
         }
+
         Ok((Bytes::from(read.into_boxed_slice()), held))
     }
 }

@@ -82,6 +82,7 @@ impl Server {
         // A new connection is expected to send a request.
         let mut head_deadline = Some(Instant::now() + settings.read_timeout);
         let mut idle_since = Instant::now();
+
         loop {
             let has_served;
             (socket, has_served) = Box::pin(self.serve_requests(socket)).await?;
@@ -89,6 +90,7 @@ impl Server {
             if has_served {
                 (head_deadline, idle_since) = (None, now);
             }
+
             let is_idle = socket.unread.is_empty();
             if !is_idle {
                 head_deadline.get_or_insert(now + settings.read_timeout);
@@ -97,6 +99,7 @@ impl Server {
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return None;
             }
+
             tokio::select! {
                 biased;
                 readable = socket.stream.readable() => readable.ok()?,
@@ -116,6 +119,7 @@ impl Server {
             let server = Arc::clone(self);
             async move { Ok::<_, Infallible>(server.respond(request).await) }
         });
+
         let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())
             // A sender that closes its own half still waits for the response.
@@ -125,11 +129,13 @@ impl Server {
             .max_header_size(MAX_HEADER_BYTES)
             .max_buf_size(READ_BUFFER)
             .serve_connection(TokioIo::new(socket), service);
+
         let error = (&mut connection).await.err()?;
         if !error.is_timeout() {
             self.ingest.0.report_connection_error(&error);
             return None;
         }
+
         let parts = connection.into_parts();
         let mut socket = parts.io.into_inner();
         // Some senders follow a body with an empty line. The copy frees hyper's buffer.
@@ -140,6 +146,7 @@ impl Server {
         socket.unread = [&parts.read_buf[blank.count()..], &socket.unread]
             .concat()
             .into();
+
         // Unsent responses were in hyper's buffer.
         (!socket.is_write_blocked).then(|| (socket, has_served.load(Ordering::Relaxed)))
     }

@@ -147,6 +147,7 @@ fn with_field(json: &[u8], field: &Field, value: Value) -> Option<Vec<u8>> {
             _ => return None,
         };
     }
+
     *slot = match slot.is_string() {
         true => text_of(&value).into(),
         false => value,

@@ -57,12 +57,14 @@ impl RawDedupe {
         if !(1..=MAX_TTL_SECONDS).contains(&ttl) {
             problems.add("ttl_seconds", format!("expected 1 to {MAX_TTL_SECONDS}"));
         }
+
         let has_location = self.header.is_some() || self.json.is_some();
         let location = provider.filter(|_| !has_location).unwrap_or(self);
         let (headers, paths) = (list(&location.header), list(&location.json));
         if headers.is_empty() == paths.is_empty() {
             problems.add("", ONE_LOCATION);
         }
+
         let body_fields = paths.iter().map(|path| {
             Field::json(path).unwrap_or_else(|error| {
                 // Earlier releases start with any path.

@@ -66,6 +66,7 @@ pub fn fuzz_verify(data: &[u8]) {
             head.headers.insert(name, value);
         }
     }
+
     let settings = HttpSettings {
         public_url: Some("https://hooks.example.com".to_owned()),
         ..HttpSettings::default()
@@ -73,6 +74,7 @@ pub fn fuzz_verify(data: &[u8]) {
     // At time zero, a fuzzer soon finds a timestamp within the tolerance.
     let body = lines.next().unwrap_or_default();
     let request = Request::new(&head, body, 0, &settings, &source.body_fields);
+
     if let Some(verifier) = &source.verifier {
         let _ = verifier.verify(&request);
     }

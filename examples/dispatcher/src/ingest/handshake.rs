@@ -58,6 +58,7 @@ impl RawHandshake {
         if method == Method::POST && self.when.is_empty() {
             problems.add("when", "required for POST, or no hook would be stored");
         }
+
         let token = match &self.token_at {
             Some(text) => {
                 let at = selector("token_at", text, problems)?;
@@ -66,6 +67,7 @@ impl RawHandshake {
             }
             None => None,
         };
+
         Some(Handshake {
             method,
             rule: Rule::read(&self.when, &self.respond, self.sign.is_some(), problems),
@@ -113,6 +115,7 @@ impl Handshake {
         if let Some(verifier) = verifier.filter(|_| self.is_verified) {
             verifier.verify(request)?;
         }
+
         if let Some((selector, expected)) = &self.token {
             let token = request.text(selector).ok_or(Reason::Missing)?;
             let presented = TokenDigest::of(&*token);
@@ -120,6 +123,7 @@ impl Handshake {
                 return Err(Reason::NoMatch);
             }
         }
+
         let signature = match &self.challenge {
             Some((selector, signer)) => {
                 signer.sign(&request.text(selector).ok_or(Reason::Malformed)?)

@@ -112,6 +112,7 @@ impl Intake {
             }
             return *response;
         }
+
         let (bytes, _held) = match self.memory.read(&mut body, &self.settings).await {
             Ok(read) => read,
             Err(error) => {
@@ -121,11 +122,13 @@ impl Intake {
                 return refuse(&error);
             }
         };
+
         // Again, because the tenant or the source may have been removed while the body arrived.
         let endpoint = match self.resolve(head, 0).await {
             Ok(endpoint) => endpoint,
             Err(response) => return *response,
         };
+
         let handled = self.handle(&endpoint, head, &bytes, started).await;
         let (outcome, response) =
             handled.unwrap_or_else(|deferral| (deferral.outcome, deferral.response()));
@@ -149,6 +152,7 @@ impl Intake {
             }
             found = self.find(path);
         }
+
         let response = match found {
             _ if length > limit as u64 => refuse(&ApiError::too_large(limit)),
             // The sink that sent it dead-letters it. It would retry after 508.
@@ -194,6 +198,7 @@ impl Intake {
         if let Some(handled) = self.handshake(endpoint, &request) {
             return Ok(handled);
         }
+
         let verified = source
             .verifier
             .as_ref()
@@ -224,6 +229,7 @@ impl Intake {
                 Verification::new("failed", true)
             }
         };
+
         // After verification, so that forgeries do not use up a tenant's quota.
         self.check_quota(endpoint)?;
 
@@ -231,6 +237,7 @@ impl Intake {
         let mut hook = self.admit(endpoint, &request, body.clone(), id, verification)?;
         hook.has_new_id = signed_id.is_none();
         let filtered = hook.sinks.is_empty();
+
         let (span, envelope) =
             traces::ingest(hook.envelope, self.services.now() - started.elapsed());
         hook.envelope = envelope;
@@ -243,6 +250,7 @@ impl Intake {
         self.store
             .backend()
             .record_hook(&source.id, &endpoint.tenant);
+
         let duplicate = outcome == Outcome::Duplicate;
         let receipt = Receipt::Accepted {
             id,
@@ -263,6 +271,7 @@ impl Intake {
             let invalid = || Cause::Error(CODE).attach(ApiError::bad_request(CODE).response());
             return (request.head.method != Method::POST).then(|| (Outcome::Handshake, invalid()));
         };
+
         Some(match handshake.respond(request, source.verifier.as_ref()) {
             Ok(response) => (Outcome::Handshake, response),
             Err(reason) => {
@@ -293,6 +302,7 @@ impl Intake {
         if source.on_failure == OnFailure::Reject || awaits_challenge {
             return Ok((Outcome::Rejected, unauthorized(source, reason)));
         }
+
         let stored = self
             .quarantine(endpoint, request, body.clone(), reason)
             .await;
@@ -306,6 +316,7 @@ impl Intake {
                 Err(deferral) => (deferral.outcome, response),
             });
         }
+
         stored?;
         // A sender that needs a particular response would retry after 202, or disable the endpoint.
         let status = match source.accepted_status {

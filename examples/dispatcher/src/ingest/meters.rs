@@ -95,6 +95,7 @@ impl Meters {
             duration: histogram!("ankusa_ingest_duration_seconds"),
             warnings: Default::default(),
         };
+
         for reason in REFUSALS {
             refused(reason).increment(0);
         }
@@ -122,11 +123,13 @@ impl Meters {
                 | Outcome::RateLimited
                 | Outcome::TenantOverload
         );
+
         self.tenants
             .get(tenant, is_authentic)
             .requests(outcome as usize)
             .increment(1);
         self.duration.record(elapsed);
+
         if let Some(cause) = outcome.warning()
             && let Some(count) = self.warnings[outcome as usize].due()
         {
@@ -144,6 +147,7 @@ impl Meters {
         }
         let meters = self.sources.get(&endpoint.source.id, true);
         meters.failures[reason as usize].increment(1);
+
         let Some(count) = meters.warnings[reason as usize].due() else {
             return;
         };

@@ -81,6 +81,7 @@ impl StoredHead {
             let value = value.as_bytes().iter().copied().map(char::from);
             (is_needed && !holds_token(name, source)).then(|| (name.to_string(), value.collect()))
         });
+
         let token_in_body = source
             .token()
             .is_some_and(|token| token.selector.field().is_some());
@@ -130,12 +131,14 @@ impl Intake {
             per_second: settings.rate.per_second / f64::from(divisor),
             burst: settings.rate.burst.div_ceil(divisor),
         };
+
         // However many tenants flood the source, they leave half of its rate to the others.
         let own = format!("{}/{}", endpoint.tenant, source.id);
         if is_shared && self.quarantine_rates.is_flooding(&own, part(10)) {
             acquire(&format!("/{}", source.id), part(2))?;
         }
         acquire(&source.id, settings.rate)?;
+
         let head = StoredHead::new(request, source);
         let quarantined = QuarantinedRequest {
             entry: QuarantineEntry {
@@ -157,6 +160,7 @@ impl Intake {
             is_shared,
             keep: settings.retention,
         };
+
         match self
             .store
             .backend()
@@ -209,6 +213,7 @@ impl Ingest {
             Err(NoEndpoint::Unknown) => return Ok(Release::Held("unknown_source")),
             Err(NoEndpoint::Unavailable) => return Ok(Release::Held("source_unavailable")),
         };
+
         let (routing, source) = (store.router().state, &*endpoint.source);
         if !routing.life(&endpoint.tenant).has_time(entry.received_at) {
             return Ok(Release::Held("tenant_deleted"));
@@ -216,6 +221,7 @@ impl Ingest {
         if routing.has_lost_sinks(&source.id, &endpoint.tenant, entry.received_at) {
             return Ok(Release::Held("tenant_removed"));
         }
+
         // Turning verification off must not release the forgeries.
         let Some(verifier) = &source.verifier else {
             return Ok(Release::Held("no_verification"));
@@ -224,6 +230,7 @@ impl Ingest {
         let Some((head, stored)) = stored.and_then(|stored| Some((stored.parts()?, stored))) else {
             return Ok(Release::Held("corrupt"));
         };
+
         let request = Request::new(
             &head,
             &body,
@@ -234,6 +241,7 @@ impl Ingest {
         if let Err(reason) = stored.verify(&request, verifier) {
             return Ok(Release::Held(reason.code()));
         }
+
         // It arrived while the source named another provider.
         if source.handshake(&request).is_some() {
             let only = Filter {
@@ -243,6 +251,7 @@ impl Ingest {
             store.delete_quarantined(&only, 1).await?;
             return Ok(Release::Gone);
         }
+
         let verification = Verification::new("ok", false);
         let mut hook = intake.admit(&endpoint, &request, body.clone(), entry.id, verification)?;
         // The dedupe window starts on arrival. Otherwise a release would merge distinct events that
@@ -250,6 +259,7 @@ impl Ingest {
         let now = intake.services.unix_ms();
         let age = Duration::from_millis(now.saturating_sub(entry.received_at.unsigned_abs()));
         hook.repeats_for = hook.repeats_for.and_then(|ttl| ttl.checked_sub(age));
+
         Ok(match store.release(hook, replay).await? {
             Some(Kept::New) => Release::Admitted,
             Some(Kept::Repeat(_)) => Release::Duplicate,

@@ -43,6 +43,7 @@ impl Refresh {
                 Some(read) => sleep_until(read.began + MIN_INTERVAL).await,
                 None => {}
             }
+
             let (began, read) = (Instant::now(), (self.read)());
             // It keeps the lock if it outlasts this call, so that stalled reads do not pile up.
             let read = tokio::spawn(async move {
@@ -55,6 +56,7 @@ impl Refresh {
             });
             read.await.unwrap_or(false)
         };
+
         timeout(TIMEOUT, wait).await.unwrap_or(false)
     }
 }

@@ -97,6 +97,7 @@ impl Intake {
                 String::new(),
             ),
         };
+
         // A name that a stranger invented becomes neither a label nor a log field.
         let known = (!matches!(found, Err(NoEndpoint::Unknown))).then_some(&*source);
         let (reason, status) = (cause.code(), status.as_u16());
@@ -104,6 +105,7 @@ impl Intake {
         if let (Some(count), Cause::Error(_)) = (unlogged, cause) {
             tracing::warn!(source = known, reason, status, count, "rejected requests");
         }
+
         let rejection = Rejection {
             source,
             tenant,
@@ -140,10 +142,12 @@ impl Intake {
         let below = below.and_then(|rest| rest.trim_end_matches('/').strip_prefix('/'));
         let whole = (status == StatusCode::NOT_FOUND).then_some(path);
         let requested = below.filter(|rest| !rest.starts_with('/')).or(whole)?;
+
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
         if requested.len() > MAX_NAME_BYTES || !requested.bytes().all(is_plain) {
             return None;
         }
+
         if matches!(self.find(path), Err(NoEndpoint::Unknown)) {
             return Some(requested.to_owned());
         }

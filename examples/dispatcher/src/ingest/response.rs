@@ -97,6 +97,7 @@ impl Rule {
             ))
         });
         let conditions = conditions.collect();
+
         under("respond", problems, |problems| {
             let headers = raw.headers.iter().filter_map(|(name, value)| {
                 let key = format!("headers.{name}");
@@ -154,6 +155,7 @@ impl Rule {
                 response = json_response(self.status, &object);
             }
         }
+
         for (name, template) in &self.headers {
             if let Ok(value) = HeaderValue::try_from(render(template)) {
                 response.headers_mut().insert(name, value);

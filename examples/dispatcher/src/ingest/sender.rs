@@ -101,6 +101,7 @@ impl Sender {
         let mut table = keys.0;
         // A handshake may require a further secret, which no hook needs.
         table["handshakes"] = json!([]);
+
         let mut problems = Problems::new();
         let raw: RawSource = read_options(&table, &mut problems);
         let source = raw.validate(id, &mut problems);
@@ -142,6 +143,7 @@ impl Sender {
             .as_ref()
             .and_then(|it| self.sample.events.get(it));
         let sample = own.unwrap_or(&self.sample.body);
+
         let request = hyper::Request::post(&hook.path).body(());
         let mut draft = Draft {
             head: request.map_err(|_| ComposeError::Target)?.into_parts().0,
@@ -149,6 +151,7 @@ impl Sender {
             now: services.unix_ms(),
             settings: &self.settings,
         };
+
         draft.set(&Selector::Header(CONTENT_TYPE), content_type(&draft.body))?;
         let samples = self.sample.headers.iter();
         let samples = samples.map(|(name, value)| (name.clone(), fill(value)));
@@ -163,6 +166,7 @@ impl Sender {
             let selector = present.or(event_type.first());
             draft.set(selector.ok_or(ComposeError::NoEventType)?, name)?;
         }
+
         // The source may read these values from other places than the sample has them.
         for (selectors, value) in [(event_type, "test"), (self.dedupe_selectors(), &unique)] {
             let may_add = |selector: &&Selector| is_sample || selector.field().is_none();

@@ -97,6 +97,7 @@ impl Capture {
             is_full: AtomicBool::new(false),
             eviction: Notify::new(),
         });
+
         let slots = Arc::new(Semaphore::new(most as usize));
         let accept = async {
             loop {
@@ -109,6 +110,7 @@ impl Capture {
                 });
             }
         };
+
         let drained = async {
             stop.requested().await;
             tokio::select! {
@@ -120,6 +122,7 @@ impl Capture {
             () = accept => {}
             () = drained => {}
         }
+
         drop(listener);
         server.closing.by(Instant::now());
         // Every connection has given its slot back. Nobody closes the semaphore.

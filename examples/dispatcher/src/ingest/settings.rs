@@ -100,6 +100,7 @@ impl RawHttp {
         if let Some(port) = self.port {
             settings.address.set_port(port);
         }
+
         if let Some(prefix) = self.prefix {
             if !prefix.starts_with('/') || prefix.ends_with('/') || prefix.contains(['?', '#']) {
                 let text = "expected a path such as /webhooks, without a trailing slash";
@@ -107,6 +108,7 @@ impl RawHttp {
             }
             settings.prefix = prefix;
         }
+
         if let Some(url) = &self.public_url {
             // Signatures cover the URL as it is written, so it is not normalized.
             let url = url.trim().trim_end_matches('/');
@@ -116,6 +118,7 @@ impl RawHttp {
             }
             settings.public_url = Some(url.to_owned());
         }
+
         if let Some(bytes) = self.max_body_bytes {
             if !(1..=LARGEST_BODY).contains(&bytes) {
                 problems.add(
@@ -125,6 +128,7 @@ impl RawHttp {
             }
             settings.max_body_bytes = bytes;
         }
+
         let millis = |millis: Option<u64>, default| millis.map_or(default, Duration::from_millis);
         settings.max_connections = self.max_connections.unwrap_or(settings.max_connections);
         settings.idle_timeout = millis(self.idle_timeout_ms, settings.idle_timeout);

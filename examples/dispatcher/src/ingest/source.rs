@@ -232,6 +232,7 @@ impl RawSource {
     /// Validates the keys that ingest uses. The source must not be used if there are problems.
     pub(crate) fn validate(&self, id: &str, problems: &mut Problems) -> Source {
         self.check_tenant(problems);
+
         let mut found = Problems::new();
         let provider = self
             .provider
@@ -303,6 +304,7 @@ impl RawSource {
             }
             return None;
         }
+
         let mut raw: RawVerify = match &self.verify {
             Some(table) => under("verify", problems, |problems| read_options(table, problems)),
             None => RawVerify::default(),
@@ -319,6 +321,7 @@ impl RawSource {
             }
             return None;
         };
+
         let preset = providers::find(name);
         let types = || Verifier::mechanisms().chain(["none"]);
         if preset.is_none() && self.verify_type().is_some() && types().all(|known| known != name) {
@@ -341,6 +344,7 @@ impl RawSource {
         if let Some((_, provider)) = preset {
             raw = raw.over(&provider.verify);
         }
+
         let mut found = Problems::new();
         let verifier = Verifier::read(&raw, preset.map(|(name, _)| name), &mut found);
         // A problem with the key is reported where the key is written.
@@ -352,6 +356,7 @@ impl RawSource {
             };
             problems.add(path, &problem.text);
         }
+
         let secret_path = match is_key_at_top {
             true => "secret",
             false => "verify.secret",
@@ -373,6 +378,7 @@ impl RawSource {
                         if the sender signs with it, set verify.type = \"standard_webhooks\"";
             problems.warn(secret_path, text);
         }
+
         verifier
     }
 
@@ -406,6 +412,7 @@ impl RawSource {
             (false, Some(_)) => problems.warn("verify_token", "no handshake uses it"),
             _ => {}
         }
+
         let handshakes = raw.iter().enumerate().filter_map(|(index, raw)| {
             under(&format!("handshakes[{index}]"), problems, |problems| {
                 raw.validate(verifier, token, problems)

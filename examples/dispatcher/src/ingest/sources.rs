@@ -159,6 +159,7 @@ impl Table {
         let source = source.as_ref().ok_or(NoEndpoint::Unavailable)?;
         let owner = source.tenant.as_deref();
         let tenant = tenant.or(owner).unwrap_or(DEFAULT_TENANT);
+
         let is_served = match owner {
             Some(owner) => owner == tenant,
             None => {
@@ -170,6 +171,7 @@ impl Table {
         if !is_served {
             return Err(NoEndpoint::Unknown);
         }
+
         Ok(Endpoint {
             source: Arc::clone(source),
             tenant: tenant.to_owned(),

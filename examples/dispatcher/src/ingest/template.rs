@@ -27,6 +27,7 @@ impl Template {
                 parts.push(Part::Text(piece.to_owned()));
                 continue;
             };
+
             if !text.is_empty() {
                 parts.push(Part::Text(text.to_owned()));
             }

@@ -36,6 +36,7 @@ impl Content {
             url_any_port: raw.url_any_port.unwrap_or(false),
             url_unescape: raw.url_unescape.clone(),
         };
+
         let reads_body = |part: &Part| {
             matches!(
                 part,
@@ -106,6 +107,7 @@ impl Content {
         {
             return Err(Reason::NoMatch);
         }
+
         let piece = |part: &'a Part| match part {
             Part::Text(text) => Ok(text.as_bytes().into()),
             Part::Body => Ok(request.body.into()),

@@ -19,6 +19,7 @@ impl Verifier {
             Some(scheme) => scheme.selectors().collect(),
             None => self.selectors().collect(),
         };
+
         let missing_headers = selectors.iter().filter_map(|selector| match selector {
             Selector::Header(name) if !is_present(selector) => Some(name.to_string()),
             _ => None,

@@ -32,6 +32,7 @@ impl SignatureFormat {
             marker: marker.clone().unwrap_or_default(),
             encoding: raw.encoding.unwrap_or_default(),
         };
+
         let pairs = "parse = \"csv_pairs\" or \"semicolon_pairs\"";
         check_dependent(
             "sig_key",

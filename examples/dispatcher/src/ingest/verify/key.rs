@@ -115,6 +115,7 @@ fn public_keys(
     if raw.secret.is_some() {
         problems.add("secret", "this source verifies with `public_key`");
     }
+
     let parse = |text: &String| {
         let text = text.trim().trim_start_matches("-----BEGIN PUBLIC KEY-----");
         let text = text.trim_end_matches("-----END PUBLIC KEY-----");
@@ -122,6 +123,7 @@ fn public_keys(
         let bytes = hex::decode(&text).ok().or_else(|| base64(&text))?;
         ParsedPublicKey::new(algorithm, bytes).ok()
     };
+
     let texts = listed("public_key", raw.public_key.as_ref(), problems);
     let keys: Vec<_> = texts.iter().filter_map(parse).collect();
     if keys.len() < texts.len() {

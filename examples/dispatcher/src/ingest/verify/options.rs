@@ -184,6 +184,7 @@ impl RawVerify {
         {
             base.tolerance_seconds = None;
         }
+
         Self {
             kind: base.kind,
             secret: self.secret.or(base.secret),
@@ -278,6 +279,7 @@ impl RawVerify {
             ("param", self.param.is_some(), token),
             ("json", self.json.is_some(), token),
         ];
+
         for (key, is_set, applies) in keys {
             if is_set && !applies {
                 problems.add(

@@ -86,6 +86,7 @@ impl Scheme {
         if timestamp.is_none() && raw.tolerance_seconds.is_some() {
             problems.add("tolerance_seconds", "this signature has no timestamp");
         }
+
         let nonce = raw.nonce_json.as_ref().and_then(|path| {
             if !raw.signs_nonce(path) {
                 problems.add(
@@ -97,6 +98,7 @@ impl Scheme {
                 .ok_at("nonce_json", Field::json(path))
                 .map(Selector::Body)
         });
+
         Some(Self {
             nonce,
             keys,
@@ -161,6 +163,7 @@ impl Scheme {
                 value.ok_or(Reason::Malformed)?.into()
             }
         };
+
         let signed_at = self
             .timestamp_format
             .unix_seconds(&text)

@@ -55,6 +55,7 @@ impl Token {
         if location == Location::Basic && !secrets.iter().all(|secret| secret.contains(&b':')) {
             problems.add("secret", "expected user:password");
         }
+
         for (key, value, needed_by, name) in [
             ("header", &raw.header, Location::Header, "header"),
             ("param", &raw.param, Location::Query, "query"),
@@ -69,6 +70,7 @@ impl Token {
                 problems,
             );
         }
+
         let selector = match location {
             Location::Bearer | Location::Basic => Selector::Header(AUTHORIZATION),
             Location::Header => {

@@ -41,10 +41,12 @@ impl Scheme {
             return Err(ComposeError::PrivateKey);
         };
         let key = keys.first().ok_or(unverifiable(Reason::NoMatch))?;
+
         let time = self.timestamp_format.value(draft.now);
         if let Some(Timestamp::At(selector)) = &self.timestamp {
             draft.set(selector, time.clone())?;
         }
+
         let signed = self.content.template.selectors();
         let headers = signed.filter(|selector| matches!(selector, Selector::Header(_)));
         for selector in headers.chain(&self.nonce) {
