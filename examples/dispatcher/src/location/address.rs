@@ -23,6 +23,7 @@ impl Address {
             [] => ips.iter().map(|ip| Host::Tcp(ip.to_string())).collect(),
             hosts => hosts.to_vec(),
         };
+
         if hosts.is_empty() {
             return Err("expected a `host`");
         }
@@ -32,6 +33,7 @@ impl Address {
         if ports.len() > 1 && ports.len() != hosts.len() {
             return Err("expected one `port` for all hosts, or one for each");
         }
+
         let addresses = hosts.into_iter().enumerate().map(|(index, host)| Self {
             host,
             hostaddr: ips.get(index).copied(),

@@ -53,6 +53,7 @@ impl Conninfo {
         conninfo.push("user", decode(user));
         conninfo.push("password", decode(password));
         conninfo.push("dbname", decode(dbname));
+
         let mut ports = Vec::new();
         for address in authority.split_terminator(',') {
             let (host, port) = split_address(address)?;
@@ -66,6 +67,7 @@ impl Conninfo {
                 conninfo.push("port", if port.is_empty() { "5432" } else { port });
             }
         }
+
         for (name, value) in query {
             conninfo.push(keyword(name)?, decode(value));
         }

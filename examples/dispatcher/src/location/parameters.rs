@@ -58,6 +58,7 @@ pub(super) fn parse(
         name: name.to_owned(),
         problem,
     };
+
     let mut builder = Builder::default();
     let mut applied = Vec::new();
     for (variable, name) in VARIABLES {
@@ -73,6 +74,7 @@ pub(super) fn parse(
     if given.has("host") && !applied.is_empty() {
         warn_about_variables(&applied);
     }
+
     for (name, value) in &given.0 {
         builder
             .set(name, value)
@@ -107,6 +109,7 @@ impl Builder {
             self.password = Some(value.to_vec());
             return Ok(());
         }
+
         let value = str::from_utf8(value).map_err(|_| "expected UTF-8")?;
         match (name, value) {
             ("sslmode", mode) => self.set_ssl_mode(mode)?,
@@ -176,6 +179,7 @@ impl Builder {
         if self.tls.key.is_some() && self.tls.cert.is_none() {
             return Err("`sslkey` requires `sslcert`");
         }
+
         let mut config = self.config()?;
         if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
             config.host(DEFAULT_SOCKET_DIRECTORY);
