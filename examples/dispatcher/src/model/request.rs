@@ -63,6 +63,7 @@ pub(crate) fn encode(envelope: &Envelope) -> String {
             header.value().as_bytes(),
         )
     });
+
     let request = Request {
         received_at: envelope.received_at(),
         method: envelope.method().into(),
@@ -82,6 +83,7 @@ pub(crate) fn encode(envelope: &Envelope) -> String {
         tracestate: envelope.tracestate().map(Cow::Borrowed),
         sha256: envelope.sha256().into(),
     };
+
     // Large enough for a typical request, so that it does not grow in steps.
     let mut json = Vec::with_capacity(1_024);
     serde_json::to_writer(&mut json, &request).expect("strings and numbers are JSON");
@@ -168,6 +170,7 @@ pub(crate) fn decode(
 ) -> Result<Envelope, &'static str> {
     let request: Request<'_> =
         serde_json::from_str(request).map_err(|_| "the stored request is not valid JSON")?;
+
     let headers = request.headers.into_iter();
     let mut envelope = Envelope::new(id, source, request.received_at, Bytes::from(body))
         .with_request(request.method, request.path)
@@ -195,6 +198,7 @@ pub(crate) fn decode(
         let tracestate = request.tracestate.map(Cow::into_owned);
         envelope = envelope.with_trace(traceparent, tracestate);
     }
+
     match envelope.sha256() == request.sha256 {
         true => Ok(envelope),
         false => Err("the body does not match its checksum"),

@@ -59,6 +59,7 @@ impl Transition {
             sink: sink.clone(),
             successors,
         });
+
         let lane = Lane {
             sink,
             tenant: tenant.into(),
@@ -76,6 +77,7 @@ impl Transition {
                 delivery.replay_id.clone(),
             )
         };
+
         match &ended.end {
             End::NotTried => released,
             End::Delivered(receipt) => Self {
