@@ -93,12 +93,14 @@ impl Catalog {
         if self.has_tenant(tenant) {
             return None;
         }
+
         let starts_a_name = |prefix: &String| {
             let in_file = self.file.routes.tenants.range(prefix.clone()..).next();
             let stored = self.entries().range(ConfigKey::tenant(prefix)..).next();
             in_file.is_some_and(|(name, _)| name.starts_with(prefix))
                 || stored.is_some_and(|(key, _)| key.tenant.starts_with(prefix))
         };
+
         // Letter by letter, because a comparison with every name would slow a bulk import.
         let mut prefixes = BTreeSet::from([String::new()]);
         for letter in tenant.chars() {
@@ -125,6 +127,7 @@ impl Catalog {
         {
             self.sinks.remove(&sink.name);
         }
+
         let Some(entry) = entry else { return };
         for sink in &entry.own_sinks {
             self.sinks.insert(sink.name.clone(), sink.clone());
@@ -172,6 +175,7 @@ impl Catalog {
     pub(super) fn report(&self, before: &[Broken]) {
         let broken = self.broken();
         gauge!("ankusa_config_broken").set(broken.len() as f64);
+
         let new = broken.iter().filter(|it| before.binary_search(it).is_err());
         for new in new.take(MAX_LOGGED) {
             tracing::error!(
@@ -182,6 +186,7 @@ impl Catalog {
                 "cannot build a stored tenant or source; the affected deliveries stay pending"
             );
         }
+
         if broken.len() < before.len() {
             tracing::info!(
                 resolved = before.len() - broken.len(),

@@ -83,6 +83,7 @@ fn report(label: String, sink: &dyn Sink, diagnosis: Diagnosis) -> SinkCheck {
         }
         _ => (CheckStatus::Skipped, Some("unknown result".to_owned())),
     };
+
     SinkCheck {
         sink: label,
         status,

@@ -77,6 +77,7 @@ impl Live {
         let mut sources = self.sources_serving(tenant);
         sources.retain(|source| matches(&source.id));
         sources.sort_by(|a, b| a.id.cmp(&b.id));
+
         let has_more = sources.len() > limit;
         sources.truncate(limit);
         let next = sources
@@ -108,6 +109,7 @@ impl Live {
                 route,
             }
         };
+
         let entries = sources.into_iter().map(summarize).collect();
         Ok(Page { entries, next })
     }
@@ -175,6 +177,7 @@ impl Live {
                 });
             }
         }
+
         let stored: Vec<_> = match tenant {
             Some(tenant) => catalog.entries_of(tenant).collect(),
             None => catalog.entries().iter().collect(),

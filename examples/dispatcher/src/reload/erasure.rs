@@ -124,6 +124,7 @@ impl Live {
             ..HookQuery::default()
         };
         query.filter.tenant = Some(tenant.to_owned());
+
         let (mut hooks, mut bytes, deadline) = (0, 0, Instant::now() + COUNT_TIMEOUT);
         loop {
             let page = backend.list_hooks(&query).await?;
@@ -134,6 +135,7 @@ impl Live {
                 break;
             }
         }
+
         let (mut quarantined, mut after, deadline) = (0, None, Instant::now() + COUNT_TIMEOUT);
         loop {
             let page = backend
@@ -146,6 +148,7 @@ impl Live {
                 break;
             }
         }
+
         let truncated = query.cursor.is_some() || after.is_some();
         let mut warnings = self.warnings_of_erasure().await;
         match backend.check_space_for_erasure(bytes.unsigned_abs()).await {
@@ -155,6 +158,7 @@ impl Live {
             }
             checked => checked?,
         }
+
         Ok(Removed {
             tenant: tenant.to_owned(),
             dead_lettered: 0,

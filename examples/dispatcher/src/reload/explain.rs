@@ -57,12 +57,14 @@ pub(crate) fn explain(
         Err(NoEndpoint::Unknown) => return Err(ChangeError::SourceNotFound),
         Err(NoEndpoint::Unavailable) => return Err(broken("source")),
     };
+
     let routed = routes
         .explain(&sample.envelope(endpoint.source.id(), &endpoint.tenant))
         .ok_or(ChangeError::SourceNotFound)?;
     if routed.sinks.iter().any(|sink| **sink == *UNROUTED) {
         return Err(broken("tenant"));
     }
+
     let describe = |sink: &Arc<str>| SinkMatch {
         sink: sink.to_string(),
         selected: routed.sinks.contains(sink),

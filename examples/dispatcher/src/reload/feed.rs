@@ -42,6 +42,7 @@ impl Live {
                 writer.store_renames().await
             })
         };
+
         // A missing file may have appeared.
         let repair = || {
             whole(async {
@@ -51,11 +52,13 @@ impl Live {
                 writer.store_renames().await
             })
         };
+
         let following = async {
             if store.cluster().is_some() {
                 Runner::repeat(jobs::FOLLOW_CONFIG, store, follow).await;
             }
         };
+
         join4(
             following,
             self.watch_file(),
@@ -161,6 +164,7 @@ impl Writer<'_> {
                 }
             }
         };
+
         let other = self.live.catalog().other_spelling(&key.tenant);
         let warning =
             other.map(|other| format!("tenant: {}", differs_in_case(&key.tenant, &other)));
@@ -240,6 +244,7 @@ impl Writer<'_> {
             .filter(|(_, entry)| entry.spec().is_some())
             .map(|(key, entry)| entry.to_row(key))
             .collect();
+
         let mut updates = self.compile(rows).await;
         updates.retain(|update| {
             let catalog = self.live.catalog();
@@ -258,6 +263,7 @@ impl Writer<'_> {
         if !self.live.router().state.is_unanimous() {
             return Ok(());
         }
+
         let outdated: Vec<_> = {
             let catalog = self.live.catalog();
             let entries = catalog.outdated_entries();
@@ -268,12 +274,14 @@ impl Writer<'_> {
         if outdated.is_empty() {
             return Ok(());
         }
+
         let backend = self.live.0.store.backend();
         for (key, old, new) in outdated {
             if let (Stored::Present(old), Some(new)) = (old, new) {
                 backend.replace_config(&key, &old, &new).await?;
             }
         }
+
         self.compiler = self.live.compiler();
         self.catch_up().await
     }
@@ -294,6 +302,7 @@ impl Writer<'_> {
         for update in updates.iter().filter(|update| update.is_removal()) {
             update.apply_to(&sources);
         }
+
         let file = self.live.definitions();
         let managed = updates.iter().filter(|update| {
             let entry = update.entry.as_ref();

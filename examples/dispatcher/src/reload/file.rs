@@ -64,6 +64,7 @@ impl Live {
         // Both building and applying take time in proportion to the number of tenants.
         let (live, runtime) = (self.clone(), Handle::current());
         let result = blocking(move || runtime.block_on(live.replace_file(&dispatcher))).await;
+
         let store = self.0.store.backend();
         let cause = match result {
             Ok(()) => {
@@ -80,6 +81,7 @@ impl Live {
             Err(ChangeError::Invalid(problems)) => problems_in(&self.0.path, &problems),
             Err(other) => other.to_string(),
         };
+
         let first = cause.lines().next().unwrap_or_default();
         store.own_notes().reload_error = Some(first.chars().take(MAX_NOTED_CHARS).collect());
         error(&cause);
@@ -91,10 +93,12 @@ impl Live {
         let mut writer = self.writer().await?;
         self.router().refresh().await?;
         writer.delete_overridden().await?;
+
         let Prepared {
             mut config,
             catalog,
         } = self.prepare()?;
+
         config.warn(&self.0.path);
         for section in config.definitions.sections_needing_restart(&self.0.initial) {
             warn(&format!("the changes to [{section}] require a restart"));
@@ -106,9 +110,11 @@ impl Live {
 
         self.prepare_names(&config.definitions).await?;
         let change = update::full_change(&mut config, &catalog, writer.applied.revision);
+
         // Neither the old routes nor the new ones deliver unless their own file says so.
         let was_paused = dispatcher.is_paused();
         dispatcher.set_paused(was_paused || config.settings.paused);
+
         // A tenant's URLs close before its route goes, so that no hook takes the shared route.
         let (previous, sources) = (self.definitions(), self.sources().load_full());
         let tenants = previous.routes.tenants.keys();
@@ -119,6 +125,7 @@ impl Live {
             removed.iter().for_each(|name| sources.insert_tenant(name));
             return Err(error.into());
         }
+
         self.0.sources.store(Arc::new(config.sources));
         let store = self.0.store.backend();
         if let Err(error) = store.record_delivery_pause(config.settings.paused).await {
@@ -129,8 +136,10 @@ impl Live {
         if let (Some(gateway), Some(claims)) = (&self.0.gateway, config.claim_check) {
             gateway.access.store(Arc::new(claims.access));
         }
+
         catalog.report(&self.broken());
         *self.catalog_mut() = catalog;
+
         if let Err(error) = writer.delete_overridden().await {
             tracing::warn!(%error, "cannot delete the definitions that the file overrides; retrying");
         }
@@ -157,6 +166,7 @@ impl Live {
             // Plugins check their endpoints only when they build a sink.
             factory = SinkFactory::new(&running.registry);
         }
+
         let compiler = compiler(&config.definitions, factory, &self.0.store);
         let current = self.catalog();
         let entries = current.entries().iter();
@@ -178,6 +188,7 @@ fn check_stored(
     let sinks = &new.file.routes.sinks;
     let reused = reused_names(&old.file.routes.sinks, sinks);
     let is_missing = |name: &String| sinks.iter().all(|sink| sink.name() != name);
+
     let mut causes = Vec::new();
     for ((key, entry), before) in new.entries().iter().zip(old.entries().values()) {
         let error = entry.error.as_ref().filter(|_| before.error.is_none());
@@ -188,6 +199,7 @@ fn check_stored(
         {
             continue;
         }
+
         let label = match &key.source {
             Some(source) => format!("the source `{}.{source}`", key.tenant),
             None => format!("the tenant `{}`", key.tenant),
@@ -201,6 +213,7 @@ fn check_stored(
                 "would break {label}: {error}; change it through the admin API first"
             ));
         }
+
         let references = before
             .spec()
             .map(|spec| compiler.references(spec))
@@ -215,6 +228,7 @@ fn check_stored(
             ));
         }
     }
+
     let mut problems = Problems::new();
     causes
         .iter()

@@ -128,6 +128,7 @@ impl Live {
         {
             changes = read_stored(&store).await?;
         }
+
         let (catalog, revision) = load_stored(config, &store, changes);
         let first = Some(update::full_change(config, &catalog, revision));
         let claims = config.claim_check.as_ref();

@@ -70,12 +70,14 @@ impl Live {
         if !self.reuses_name(tenant) {
             return Ok(None);
         }
+
         let backend = self.0.store.backend();
         if self.has_rows_to_erase(tenant).await? {
             let cause =
                 "the previous tenant with this name is still being erased; retry afterwards";
             return Err(StoreError::Conflict(cause.into()));
         }
+
         let backlogs = backend.pending_by_sink(tenant, MAX_COUNTED).await?;
         let moves = backlogs.into_iter().map(|(sink, pending)| BacklogMove {
             from: self.router().state.label(&sink).to_string(),

@@ -121,6 +121,7 @@ impl Live {
             return Err(ChangeError::DefinedInFile);
         }
         self.check_owned_by_api(&ConfigKey::tenant(tenant))?;
+
         let backend = self.0.store.backend();
         let backlog = backend.backlog_of(tenant, None).await?;
         removal.check(backlog)?;
@@ -203,6 +204,7 @@ impl Live {
             removed.dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
             self.lift_pauses(&tenant).await?;
         }
+
         let (dead_lettered, erased) = (removed.dead_lettered, removed.erased);
         tracing::info!(tenant, dead_lettered, erased, "deleted a tenant");
         Ok(Removed { tenant, ..removed })
@@ -227,10 +229,12 @@ impl Live {
     async fn remove_source(self, key: ConfigKey, removal: Removal) -> Result<(), ChangeError> {
         let (id, _) = self.check_source_removal(&key, removal).await?;
         let backend = self.0.store.backend();
+
         let _in_progress = self.0.removals.begin(key.clone());
         let (deleted_at, deadline) = (backend.exact_time().await?, Instant::now() + SETTLE_TIMEOUT);
         backend.delete_config(&key).await?;
         self.propagate(deadline).await?;
+
         // Unless another node has created it again, the hooks accepted meanwhile are its last.
         let checked_at = backend.exact_time().await?;
         self.refresh().await?;
@@ -238,6 +242,7 @@ impl Live {
             Ok(_) => deleted_at,
             Err(_) => checked_at,
         };
+
         if backend.backlog_of(&key.tenant, Some(&id)).await?.pending > 0 {
             let filter = Filter {
                 tenant: Some(key.tenant.clone()),
@@ -247,6 +252,7 @@ impl Live {
             self.dead_letter(&key.tenant, &filter, Some(ended_at), deadline)
                 .await?;
         }
+
         tracing::info!(source = id, "deleted a source");
         Ok(())
     }
@@ -275,6 +281,7 @@ impl Live {
         if backend.backlog_of(tenant, None).await?.pending == 0 {
             return Ok(());
         }
+
         self.router().wait_for_transfers(tenant, deadline).await?;
         let mut as_of = ended_at;
         loop {

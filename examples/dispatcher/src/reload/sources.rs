@@ -89,6 +89,7 @@ impl Live {
             Ok::<_, ChangeError>((source, plan.compiled, plan.moves))
         });
         let (mut source, compiled, moves) = plan.await?;
+
         let checks = self.check_change(tenant, compiled).await;
         let warnings = checks.iter().flat_map(SinkCheck::labelled_warnings);
         source.warnings.extend(warnings);
@@ -133,12 +134,14 @@ impl Live {
         if is_stored == (expect == Expect::Absent) {
             return Err(unmet(expect));
         }
+
         let (mut spec, stored) = (for_storage(spec), self.stored_spec(key));
         if spec.remove("keep_unchanged") == Some(Value::Bool(true))
             && let Some(stored) = &stored
         {
             self.restore_source(key, &mut spec, stored);
         }
+
         let compiled = writer.validate(key, &spec).await?;
         let effects = writer.preview(key, &compiled).await?;
         let verification = stored.and_then(|stored| warnings::of_verification(&stored, &spec));
@@ -203,6 +206,7 @@ impl Live {
         ] {
             spec.entry(field).or_insert(default);
         }
+
         let name = key.source.clone()?;
         if self.sources().load().has(&name) {
             warnings.push(format!(
@@ -210,6 +214,7 @@ impl Live {
                 self.0.ingest_prefix, key.tenant
             ));
         }
+
         Some(SourceView {
             tenant: key.tenant.clone(),
             name,

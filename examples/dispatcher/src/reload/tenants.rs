@@ -164,14 +164,17 @@ impl Live {
     ) -> Result<Plan, ChangeError> {
         check_tenant(&key.tenant)?;
         self.check_owned_by_api(key)?;
+
         spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
         if spec.remove("keep_unchanged") == Some(Value::Bool(true))
             && let Some(stored) = self.stored_spec(key)
         {
             restore_sinks(&mut spec, &stored, &self.0.initial.registry);
         }
+
         let compiled = writer.validate(key, &spec).await?;
         let effects = writer.preview(key, &compiled).await?;
+
         let mut warnings = compiled.warnings();
         warnings.extend(effects.warnings);
         let sinks_of = |spec: &Spec| spec.get("sinks").filter(|it| !it.is_null()).cloned();
@@ -181,6 +184,7 @@ impl Live {
             let sources = Vec::from_iter(entries.filter_map(|(key, _)| key.source.as_deref()));
             warnings.extend(of_own_sources(&key.tenant, &sources));
         }
+
         let report = TenantChange {
             tenant: key.tenant.clone(),
             dry_run: false,
@@ -224,6 +228,7 @@ fn summarize(catalog: &Catalog, tenant: &str, paused: bool) -> TenantSummary {
         paused,
         error: None,
     };
+
     for (key, entry) in catalog.entries_of(tenant) {
         match &key.source {
             Some(name) => summary.sources.push(name.clone()),

@@ -45,6 +45,7 @@ impl Update {
                 Compiled::suspended(&key, problems)
             }
         };
+
         let errors: Vec<String> = compiled.problems.iter().map(Problem::to_string).collect();
         let sink_names = compiled.sinks.iter().map(|sink| sink.name().to_owned());
         let entry = Entry {
