@@ -83,6 +83,7 @@ pub(super) async fn plan(
     if entries.is_empty() {
         return Ok(Vec::new());
     }
+
     let router = store.router();
     let (examined, mut due) = (store.examine(replay, &entries).await?, Vec::new());
     for (entry, state) in entries.into_iter().zip(examined) {
@@ -95,6 +96,7 @@ pub(super) async fn plan(
             }
         }
     }
+
     let mut candidates = Vec::from_iter(due.iter_mut().map(|(_, candidate)| &mut **candidate));
     let actions = router.plan_replay(replay, &mut candidates).await?;
     let mut planned = Vec::new();
@@ -158,6 +160,7 @@ impl List {
                 after: None,
             });
         }
+
         if !replay.is_listed {
             self.extend(store, replay).await?;
             self.is_out_of_order |= self.reviewed != Some(store.router().epoch());
@@ -198,6 +201,7 @@ impl List {
                 .collect();
             return Ok(());
         };
+
         let mut changes = EntryChanges::default();
         for planned in plan(store, replay, entries, &mut changes).await? {
             let others = planned.placed().into_iter();

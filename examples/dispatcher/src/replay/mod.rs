@@ -93,11 +93,13 @@ impl Runner<'_> {
             (self.runs, self.window) = Default::default();
             return Ok(Instant::now() + IDLE_DELAY);
         }
+
         let mut replays = store.list_replays(Some(ReplayState::Running)).await?;
         self.window.update(store, &replays).await?;
         let mut previous = std::mem::take(&mut self.runs);
         // The replay that has waited longest gets the room in the window first.
         replays.sort_by_key(|replay| previous.get(&replay.id).map(Scheduled::served_at));
+
         for replay in &replays {
             let known = previous.remove(&replay.id);
             let mut scheduled = known.unwrap_or_else(|| Scheduled::new(replay));
@@ -116,10 +118,12 @@ impl Runner<'_> {
             }
             self.runs.insert(replay.id.clone(), scheduled);
         }
+
         if self.cleanup_due <= Instant::now() {
             let has_more = store.delete_leftover_entries().await?;
             self.cleanup_due = Instant::now() + if has_more { STEP } else { CLEANUP_INTERVAL };
         }
+
         let due = self.runs.values().map(|scheduled| scheduled.due);
         Ok(due.fold(
             self.cleanup_due.min(Instant::now() + IDLE_DELAY),

@@ -43,6 +43,7 @@ impl Run {
         if remaining == 0 {
             return store.complete_replay(replay).await;
         }
+
         let count = self
             .pace
             .available(replay.rate, Instant::now())
@@ -51,6 +52,7 @@ impl Run {
         if count == 0 {
             return Ok(());
         }
+
         let page = store
             .list_quarantined(&replay.filter, Order::OldestFirst, self.cursor, count)
             .await?;
@@ -60,6 +62,7 @@ impl Run {
                 release(request, replay.id.clone()).await?;
             }
         }
+
         self.pace.spend(count);
         self.cursor = page.next;
         self.remaining = Some(page.next.map_or(0, |_| remaining - count));

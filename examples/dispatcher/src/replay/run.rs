@@ -67,6 +67,7 @@ impl Run {
             store.pause_replay(&replay.id, &cause).await?;
             return Ok(STEP);
         }
+
         let list = match &mut self.list {
             Some(list) => list,
             None => self.list.insert(List::load(store, replay).await?),
@@ -80,10 +81,12 @@ impl Run {
             // They are found in the order of their failures, and must go in that of their hooks.
             return Ok(MIN_DELAY);
         }
+
         let allowed = self.pace.available(replay.rate, Instant::now());
         if allowed == 0 {
             return Ok(STEP);
         }
+
         let mut step = Step {
             store,
             replay,
@@ -99,6 +102,7 @@ impl Run {
             self.last_lane = shares.last().map(|(lane, _)| lane.clone());
             self.served_at = Some(Instant::now());
         }
+
         if waiting != replay.waiting {
             store.set_replay_waiting(replay, waiting.as_deref()).await?;
         }
@@ -106,6 +110,7 @@ impl Run {
             counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
             return Ok(IDLE_DELAY);
         }
+
         // Even a replay that is behind its rate leaves time for ingest.
         let is_behind = shares.iter().map(|(_, count)| count).sum::<usize>() == MAX_BATCH;
         let period = if is_behind { Duration::ZERO } else { STEP };
@@ -177,6 +182,7 @@ impl Step<'_> {
                 room.at(lane)
             }
         };
+
         for batch in lanes.chunks(MAX_LANES) {
             let open = batch.iter().filter(|lane| room_at(&room, lane) > 0);
             self.find_holds(open.map(|lane| Lane::clone(lane)).collect())
@@ -209,6 +215,7 @@ impl Step<'_> {
             entries.iter().filter(|entry| entry.lane == *lane).count() < *count
         });
         let exhausted = Vec::from_iter(exhausted.map(|(lane, _)| lane));
+
         let mut changes = EntryChanges::default();
         let mut planned = plan(store, replay, entries, &mut changes).await?;
         planned.iter_mut().for_each(Planned::narrow);
@@ -233,6 +240,7 @@ impl Step<'_> {
                 admitted.push(planned);
             }
         }
+
         let queued = self.queue(&admitted).await?;
         // A replay that was stopped meanwhile has requeued nothing. The next step finds out which
         // of the entries are left.
@@ -252,6 +260,7 @@ impl Step<'_> {
         } else {
             kept.extend(admitted.into_iter().map(|planned| planned.entry.lane));
         }
+
         list.change(store, replay, &changes).await?;
         kept.extend(changes.added.into_iter().map(|entry| entry.lane));
         for lane in exhausted.into_iter().filter(|lane| !kept.contains(lane)) {
@@ -265,6 +274,7 @@ impl Step<'_> {
         let Self { store, replay, .. } = *self;
         let corrupt = |_| StoreError::Unavailable("a replay has a corrupt id".into());
         let id = replay.id.parse().map_err(corrupt)?;
+
         let (mut additions, mut by_sink) = (Vec::new(), BTreeMap::<&SinkId, Vec<&Planned>>::new());
         for planned in admitted {
             match &planned.action {
@@ -278,10 +288,12 @@ impl Step<'_> {
                     .push(planned),
             }
         }
+
         let mut queued = 0;
         if !additions.is_empty() {
             queued += store.add_deliveries(additions, id).await?;
         }
+
         let mut moving = Vec::new();
         for (sink, entries) in by_sink {
             let hooks = Vec::from_iter(entries.iter().map(|planned| planned.entry.hook));
@@ -293,6 +305,7 @@ impl Step<'_> {
             // The window looks for them in the lanes of their new sinks.
             store.router().follow_requeued(&moving).await;
         }
+
         counter!("ankusa_replay_moved_total", "kind" => replay.kind.as_str())
             .increment(queued as u64);
         Ok(queued)
@@ -308,6 +321,7 @@ impl Step<'_> {
             .iter()
             .min()
             .filter(|_| lanes.iter().all(|lane| hold(lane).is_some()))?;
+
         let sink = self.store.router().state.label(&first.sink);
         let tenant = TenantKey::of_lane(&first.tenant).name();
         Some(match hold(first)? {

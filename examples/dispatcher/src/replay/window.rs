@@ -124,6 +124,7 @@ impl Window {
         let (mut finished, at) = (HashMap::<Lane, usize>::new(), Instant::now());
         self.failing
             .retain(|lane, it| pending.contains_key(&(it.last_hook, lane.sink.clone())));
+
         self.queued.retain(|Queued { lane, hook, .. }| {
             match pending.get(&(*hook, lane.sink.clone())) {
                 Some(0) => return true,
@@ -142,10 +143,12 @@ impl Window {
             }
             false
         });
+
         self.failing.retain(|lane, _| !finished.contains_key(lane));
         let finished = finished.into_iter();
         self.finished
             .extend(finished.map(|(lane, count)| Finished { lane, count, at }));
+
         let expired = self.finished.partition_point(|it| at - it.at > keep);
         self.finished.drain(..expired);
     }
@@ -161,6 +164,7 @@ impl Window {
             room.sinks.entry(lane.sink.clone()).or_default().finished += count;
             room.lanes.entry(lane.clone()).or_default().finished += count;
         }
+
         for Queued { lane, at, .. } in &self.queued {
             if now - *at <= max_lag * OVERDUE_FACTOR {
                 room.take(lane, 1);
@@ -169,6 +173,7 @@ impl Window {
                 room.overdue.insert(lane.clone());
             }
         }
+
         let failing = self
             .failing
             .iter()
