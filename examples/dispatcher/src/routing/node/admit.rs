@@ -74,6 +74,7 @@ impl Router<'_> {
             None => self.state.attached().map(|routes| routes.snapshot()),
         };
         self.prepare(snapshot.as_ref()).await?;
+
         let mut deadline = None;
         loop {
             let is_behind = {
@@ -103,6 +104,7 @@ impl Router<'_> {
                     envelope.tenant_id().unwrap_or_default(),
                 )
             };
+
             let now = Instant::now();
             if !is_behind || now >= *deadline.get_or_insert(now + APPLY_TIMEOUT) {
                 let cause = "the source's route is changing";

@@ -20,6 +20,7 @@ impl Router<'_> {
             // Another node may have deleted a tenant, and then lifted its pause.
             self.refresh().await?;
         }
+
         let mut actions = Vec::with_capacity(entries.len());
         let mut rest = entries;
         while !rest.is_empty() {
@@ -29,6 +30,7 @@ impl Router<'_> {
             let unread = batch.iter().filter(|entry| decide(entry).is_none());
             let unread = Vec::from_iter(unread.map(|entry| entry.delivery.key.hook));
             let hooks = self.db.read_hooks(&unread).await?;
+
             for entry in batch {
                 entry.delivery.envelope = hooks.get(&entry.delivery.key.hook).cloned();
                 actions.push(decide(entry).unwrap_or(ReplayAction::Skip));

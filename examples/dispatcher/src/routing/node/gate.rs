@@ -144,6 +144,7 @@ impl Gate {
         if claims.skipped.has(sink, tenant) && view.leaves_to_others(sink) {
             return 0;
         }
+
         let name = match self.claim.routes() {
             Some(_) => view
                 .lane_name(sink, tenant)
@@ -153,6 +154,7 @@ impl Gate {
         let Some(name) = name.filter(|_| self.left_aside() > 0) else {
             return self.left_aside();
         };
+
         let ordered = claims.ordered.get(sink).and_then(|lanes| lanes.get(tenant));
         let is_paused = claims.paused.contains(name) && sink.as_trial().is_some();
         if is_paused || ordered.is_some_and(|earlier| earlier.name != *name) {
@@ -275,6 +277,7 @@ impl Gate {
                 destination: None,
             });
         }
+
         let is_barred = !self.barred.is_empty()
             && self.barred.contains(&(
                 Scope::lane(&delivery.sink, &delivery.tenant),
@@ -287,6 +290,7 @@ impl Gate {
         {
             return None;
         }
+
         let (address, keeps_order) = view.address(delivery)?;
         if keeps_order {
             delivery.key.is_ordered = true;

@@ -207,6 +207,7 @@ impl RouterState {
             {
                 routed.count();
             }
+
             match MoveOutcome::of(&outcome) {
                 Some(MoveOutcome::Moved) => tally.moved += 1,
                 Some(MoveOutcome::Filtered) => tally.filtered += 1,
@@ -219,6 +220,7 @@ impl RouterState {
                 }
                 None => {}
             }
+
             if self.needs_hook(&outcome) {
                 let sink = self.label(&delivery.sink);
                 self.host().ended.push(Rerouted {

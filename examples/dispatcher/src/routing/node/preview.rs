@@ -82,6 +82,7 @@ impl Router<'_> {
         let Some((preview, scopes)) = Preview::new(&self.state.view(), staged) else {
             return Ok(Vec::new());
         };
+
         let sinks = scopes.iter().map(|scope| scope.sink.clone());
         let holdings = self.db.holdings(sinks.collect()).await?;
         let mut moves = Vec::new();
@@ -117,6 +118,7 @@ impl Router<'_> {
                 };
                 cursor = page.get(self.db.page_len() - 1).map(Delivery::cursor);
                 examined += self.db.page_len();
+
                 let outcomes =
                     self.decide_all(page, |view, decide| preview.with_judge(view, decide));
                 for (_, outcome) in outcomes.await? {
@@ -128,6 +130,7 @@ impl Router<'_> {
             }
             truncated |= cursor.is_some();
         }
+
         let moves = moves
             .into_iter()
             .map(|((outcome, to), [pending, dead_letters])| BacklogMove {
@@ -173,6 +176,7 @@ impl Preview {
         if view.is_by_name() {
             return None;
         }
+
         let mut wanted = view.with_staged(&staged, |comparison, standing| {
             comparison.wanted(&standing, Mandate::All)
         });
@@ -197,6 +201,7 @@ impl Preview {
                 tenant: tenant.map(Arc::from),
             }));
         }
+
         Some((
             Self {
                 staged,

@@ -69,6 +69,7 @@ impl Router<'_> {
                 tenant,
             })
         };
+
         Ok(self
             .db
             .trial_lanes()
@@ -82,6 +83,7 @@ impl Router<'_> {
         let (peers, transfers) = (self.db.peers().await?, self.db.transfers().await?);
         let has_previous_release = self.db.has_previous_release().await?;
         let awaiting_canary = self.awaiting_canary().await?;
+
         let identity = self.state.view().identity.clone();
         let presence = self.presence(&Staged {
             identity,
@@ -97,6 +99,7 @@ impl Router<'_> {
             presence,
         };
         let nodes = Vec::from_iter([own].into_iter().chain(peers.others));
+
         let newest = transfers.iter().map(|open| open.epoch).max();
         let lagging = nodes.iter().filter(|node| {
             node.presence
@@ -105,6 +108,7 @@ impl Router<'_> {
         });
         let held = transfers.iter().filter(|open| open.transfer.is_ordered);
         let held = held.filter_map(|open| open.transfer.successor.as_ref());
+
         Ok(Rollout {
             differs_since: self.state.host().differs_since,
             has_previous_release,

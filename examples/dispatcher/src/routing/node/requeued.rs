@@ -47,10 +47,12 @@ impl Router<'_> {
         if markers.is_empty() {
             return Ok(false);
         }
+
         let mut deliveries = self.db.marked_deliveries(&markers).await?;
         // Claims route enqueued hooks in order, to which a replay is an exception.
         deliveries.retain(|it| !it.sink.is_unrouted() || it.replay.is_some());
         let moves = self.move_unclaimed(work, deliveries, |_, _| true).await?;
+
         // A claim can be released before routing has seen its delivery.
         let left = Vec::from_iter(moves.claimed.iter().chain(&moves.waiting));
         markers.retain(|marker| {

@@ -110,6 +110,7 @@ impl<'a> Router<'a> {
         };
         staged.identity.role = Role::Serve;
         staged.identity.revision = change.revision;
+
         let mut ids = BTreeSet::from_iter(change.routes.ids());
         if change.routes.replaces_all() {
             ids.extend(view.own.ids());
@@ -144,6 +145,7 @@ impl<'a> Router<'a> {
                 ..Staged::default()
             };
             staged.identity.role = self.state.host().role;
+
             let mut ids = snapshot.written_routes(&work.observed.clone().unwrap_or_default());
             if work.observed.is_none() {
                 ids.extend(view.own.ids());
@@ -156,6 +158,7 @@ impl<'a> Router<'a> {
             }
             staged
         };
+
         let switch = || self.state.view_mut().serial = snapshot.serial();
         self.synchronize_with(work, Some(&staged), switch).await?;
         work.observed = Some(Arc::clone(snapshot));
@@ -178,6 +181,7 @@ impl<'a> Router<'a> {
         if news.is_none() && !is_outdated() {
             return Ok(());
         }
+
         let work = &mut *self.state.work.lock().await;
         // Boxed, to keep the future of every insert small.
         if let Some(snapshot) = news {

@@ -77,6 +77,7 @@ impl RouterState {
             });
             counts.collect()
         };
+
         let selectivity = lock(&self.selectivity);
         let mut all = AllFiltered {
             sources: listed(&selectivity.sources),

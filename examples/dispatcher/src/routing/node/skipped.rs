@@ -63,6 +63,7 @@ impl Skipped {
         *oldest = generation.min(*oldest);
         let tenants = self.lanes.entry(delivery.sink.clone()).or_default();
         let sources = tenants.entry(Arc::clone(&delivery.tenant)).or_default();
+
         let reason = match (outcome, &delivery.envelope, sources.get(&delivery.source)) {
             (Outcome::Wait, _, Some(Reason::Waiting(known)))
                 if known.key.hook < delivery.key.hook =>

@@ -66,10 +66,12 @@ impl Router<'_> {
         let has_routes = staged.is_some() || self.state.view().serial != 0;
         // A change leaves what can wait to the step that follows it.
         let is_change = staged.is_some();
+
         if has_routes {
             // First, so that a node which stores other routes meanwhile waits for this one.
             self.announce(work, next, is_change).await?;
         }
+
         let mut changes = self.load(work, is_change).await?;
         for attempt in 1.. {
             self.install(work, changes.take(), None);
@@ -87,11 +89,13 @@ impl Router<'_> {
                 return Err(StoreError::Overload);
             }
         }
+
         self.install(work, changes, staged);
         switch();
         let previous = self.state.synchronized_at().replace(Instant::now());
         self.note_agreement(previous);
         self.note_differences();
+
         // The change is in effect, and the next synchronization repeats what fails here.
         work.is_interrupted = has_routes && self.announce(work, next, is_change).await.is_err();
         Ok(())
@@ -111,6 +115,7 @@ impl Router<'_> {
                     ..Commit::default()
                 }
             };
+
             match is_paused {
                 true => commit.paused_sinks = self.state.ids_in_use(name),
                 false => commit.resumed_sinks = self.state.ids(name),
@@ -140,6 +145,7 @@ impl Router<'_> {
         if view.identity.role != Role::Serve {
             return;
         }
+
         let differs = !view.standing.is_active || view.peers.presences().any(is_pending);
         let since = &mut self.state.host().differs_since;
         if self.db.is_shared() && differs != since.is_some() {
@@ -161,6 +167,7 @@ impl Router<'_> {
         if !self.db.is_shared() {
             return Ok(());
         }
+
         let presence = self.presence(staged);
         let is_known = work.announced.as_ref().is_some_and(|(announced, at)| {
             let lagging = || Presence {
@@ -172,6 +179,7 @@ impl Router<'_> {
             (*announced == presence || may_lag && *announced == lagging())
                 && at.elapsed() < HEARTBEAT_INTERVAL
         });
+
         if !is_known {
             work.announced = None;
             let started = Instant::now();
@@ -208,6 +216,7 @@ impl Router<'_> {
             changes = Some(self.db.route_changes(known).await?);
             changes = changes.filter(|changes| changes.epoch != known);
         }
+
         if changes.is_some() || is_first || !may_lag && !work.transfers.is_empty() {
             let open = self.db.transfers().await?;
             if changes.is_some() {
@@ -215,6 +224,7 @@ impl Router<'_> {
             }
             self.set_transfers(work, open).await?;
         }
+
         work.may_unblock |= is_first;
         self.state.view_mut().set_peers(peers);
         Ok(changes)
@@ -245,6 +255,7 @@ impl Router<'_> {
         if changes.is_none() && staged.is_none() {
             return;
         }
+
         let mut view = self.state.view_mut();
         for (id, new) in changes.iter().flat_map(|changes| &changes.routes) {
             lock(&self.state.selectivity).reset(id, new);
@@ -253,6 +264,7 @@ impl Router<'_> {
                     old.is_strict && new.member(&old.id).is_some_and(|new| !new.is_strict)
                 });
         }
+
         if let Some(staged) = staged {
             let mut rebuilt = view.rebuilt_sinks(staged);
             for (id, name) in changes.iter().flat_map(|changes| &changes.names) {
@@ -263,12 +275,14 @@ impl Router<'_> {
             }
             work.rebuilt.extend(rebuilt);
         }
+
         let ended = changes.iter().flat_map(|changes| &changes.endings);
         let recalls = Vec::from_iter(ended.map(|(tenant, _)| Recall::Tenant(Arc::clone(tenant))));
         // A claim that spans a rename can apply the order of the sink that had the name.
         let mut names = changes.iter().flat_map(|changes| &changes.names);
         work.may_unblock |= names.any(|(id, _)| view.active.name(id).is_some())
             || !view.standing.renamed.is_empty();
+
         view.update(changes, staged);
         work.may_unblock |= !view.standing.renamed.is_empty();
         drop(view);
@@ -308,6 +322,7 @@ impl Router<'_> {
             let earlier = transfers_from_earlier_trials(&commit.transfers, &pending);
             commit.transfers.extend(earlier);
         }
+
         let mut late = late_transfers;
         if !commit.transfers.is_empty() {
             self.db.load_pauses().await?;
@@ -322,11 +337,13 @@ impl Router<'_> {
                 }
             }
         }
+
         let open = open.iter().map(|open| &open.transfer);
         let all = BTreeSet::from_iter(open.chain(&commit.transfers));
         let moving = BTreeSet::from_iter(all.iter().map(|transfer| transfer.from.clone()));
         late.retain(|late| late.from.overlaps_any(&moving) && !all.contains(late));
         commit.transfers.extend(late);
+
         self.db.commit_routes(&commit).await
     }
 
@@ -347,6 +364,7 @@ impl Router<'_> {
         if !paused.contains(&from.sink) {
             return Ok(true);
         }
+
         // Without a backlog, the pause stays with a sink that is still in use, and stops no other
         // routes. A new tenant, for example, formally leaves the shared sinks.
         let stops_others = in_use.before.contains(successor) && from.tenant.is_none();
@@ -357,6 +375,7 @@ impl Router<'_> {
                 return Ok(true);
             }
         }
+
         let sink = self.state.label(&from.sink);
         match (in_use.before.contains(successor), &from.tenant) {
             (false, _) => {

@@ -96,11 +96,13 @@ impl Router<'_> {
         {
             return;
         }
+
         // It waits in line, because a series of changes may never leave the lock free.
         let Ok(mut work) = timeout(STEP_TIME, self.state.work.lock()).await else {
             self.state.steps().next = Some(Instant::now() + TRANSFER_INTERVAL);
             return;
         };
+
         let started = Instant::now();
         self.state.steps().has_change = false;
         let delay = match self.advance(&mut work).await {
@@ -134,17 +136,20 @@ impl Router<'_> {
         if self.db.is_shared() || work.is_interrupted {
             self.synchronize(work).await?;
         }
+
         if !self.state.view().standing.trials.sinks.is_empty() {
             let paused = self.db.paused_sinks().await?;
             let names = paused.iter().map(|id| self.state.label(id)).collect();
             self.state.claims().paused = names;
         }
+
         self.end_backoffs(work).await?;
         self.unblock_keys(work).await?;
         self.follow_trials(work).await?;
         if !self.state.view().abandoned.is_empty() {
             self.load_trial_lanes().await?;
         }
+
         let presence = self.presence(&Staged {
             identity: self.state.view().identity.clone(),
             ..Staged::default()
@@ -153,6 +158,7 @@ impl Router<'_> {
             (work.mover, work.markers) = Default::default();
             return Ok(());
         }
+
         self.run_transfers(work).await?;
         self.scan_markers(work).await
     }
@@ -169,6 +175,7 @@ impl Router<'_> {
         if !has_trials(&self.state.view()) {
             return Ok(());
         }
+
         let mut lanes = self.db.trial_lanes().await?;
         lanes.retain(|Lane { sink, tenant }| {
             let view = self.state.view();
@@ -176,6 +183,7 @@ impl Router<'_> {
                 view.is_new_route(trial.source, tenant) && !view.is_on_trial(sink, trial, tenant)
             })
         });
+
         for Lane { sink, tenant } in lanes.iter().take(STEP_PAGES) {
             let from = Scope::lane(sink, tenant);
             let name = self.state.label(sink);
@@ -234,12 +242,14 @@ impl Router<'_> {
             work.mover = Mover::default();
             return Ok(());
         }
+
         if work.mover.is_between_rounds() {
             self.db.finish_writes().await?;
             let with_backlog = self.db.transfers_with_backlog().await?;
             work.mover
                 .begin_round(&work.transfers, confirmed, &with_backlog);
         }
+
         let deadline = Instant::now() + STEP_TIME;
         for _ in 0..STEP_PAGES {
             let Some(read) = work.mover.next_read().filter(|_| Instant::now() < deadline) else {
@@ -248,6 +258,7 @@ impl Router<'_> {
             let page = self.move_page(work, read).await?;
             work.mover.record(page);
         }
+
         if work.mover.is_between_rounds() {
             self.close_transfers(work).await?;
         }
@@ -260,12 +271,14 @@ impl Router<'_> {
         // Only claims route enqueued hooks, because they go in order.
         deliveries
             .retain(|it| !it.sink.is_unrouted() || self.state.has_ended(&it.tenant, it.key.hook));
+
         let is_paused = self.db.paused_sinks().await?.contains(&from.sink);
         let open = is_paused.then(|| work.transfers.clone());
         let may_leave = |delivery: &Delivery, outcome: &Outcome| {
             let is_held = |open: &[_]| self.state.view().is_held(delivery, outcome, open);
             !open.as_deref().is_some_and(is_held)
         };
+
         let Moves { tally, claimed, .. } = self.move_unclaimed(work, deliveries, may_leave).await?;
         Ok(Page {
             next,
@@ -284,6 +297,7 @@ impl Router<'_> {
             // After the read: the routes are then as new as those that wrote the deliveries.
             self.synchronize(work).await?;
         }
+
         let _guard = self.state.view().write_guard();
         let outcomes = self.decide_all(deliveries, |view, decide| decide(view.judge()));
         let (mut moves, mut by_sink) = (Moves::default(), BTreeMap::<SinkId, Vec<_>>::new());
@@ -298,6 +312,7 @@ impl Router<'_> {
                 _ => {}
             }
         }
+
         for mut outcomes in by_sink.into_values() {
             let settled = self.db.settle_unclaimed(&outcomes).await?;
             let claimed = outcomes.extract_if(.., |(it, _)| !settled.contains(&it.key.hook));
@@ -313,6 +328,7 @@ impl Router<'_> {
         if finished.is_empty() {
             return Ok(());
         }
+
         let paused = self.db.paused_sinks().await?;
         for (open, tally) in &finished {
             let from = &open.transfer.from;
@@ -328,6 +344,7 @@ impl Router<'_> {
             }
             tally.log(&self.state.label(&from.sink), from.tenant.as_deref());
         }
+
         let ids = Vec::from_iter(finished.iter().map(|(open, _)| open.id));
         self.db.close_transfers(&ids).await?;
         let mut open = work.transfers.clone();
@@ -362,13 +379,18 @@ impl Router<'_> {
             });
             unread
         };
+
+        // Three passes, so that bodies are read only where needed: first with the delivery alone,
+        // then with the sinks of its hook, and last with the hook itself.
         deliveries = decide(deliveries, None);
         if deliveries.is_empty() {
             return Ok(outcomes);
         }
+
         let all = Vec::from_iter(deliveries.iter().map(|delivery| delivery.key.hook));
         let siblings = self.db.sinks_of_hooks(&all).await?;
         deliveries = decide(deliveries, Some(&siblings));
+
         while !deliveries.is_empty() {
             let rest = deliveries.split_off(batch_len(&deliveries));
             let unread = deliveries
@@ -394,6 +416,7 @@ impl Router<'_> {
         if aside.is_empty() {
             return Ok(());
         }
+
         if self.db.is_shared() {
             // After the claim: the routes are then as new as those that wrote the deliveries.
             self.refresh().await?;
@@ -407,6 +430,7 @@ impl Router<'_> {
                 self.load_trial_lanes().await?;
             }
         }
+
         let overdue = self.overdue(1.0);
         let (_guard, generation) = {
             let view = self.state.view();
@@ -460,6 +484,7 @@ impl Router<'_> {
         if !self.state.claims().skipped.is_review_due(generation) {
             return Ok(());
         }
+
         // With this slack, a stream of hooks without a route expires in few passes.
         let overdue = self.overdue(1.1);
         let lanes = {
@@ -470,6 +495,7 @@ impl Router<'_> {
             };
             self.state.claims().skipped.changed(judge)
         };
+
         let scopes = lanes
             .iter()
             .map(|lane| Scope::lane(&lane.sink, &lane.tenant));

@@ -59,6 +59,7 @@ impl View {
         if stored.is_suspended() || own.is_suspended() {
             return Admission::Defer;
         }
+
         let is_lost = stored.is_lost(tenant);
         if self.is_new_route(source, tenant) && (!is_lost || own.tenant.exists()) {
             return match self.is_behind(source, tenant) {
@@ -66,6 +67,7 @@ impl View {
                 false => Admission::Route,
             };
         }
+
         if stored.sinks().is_empty() || is_lost {
             Admission::AwaitRoute
         } else if !stored.admits(tenant)
@@ -161,6 +163,7 @@ impl View {
         {
             return None;
         }
+
         let own_lanes = sinks
             .iter()
             .map(|sink| trial::lane(lane.source, sinks, sink));

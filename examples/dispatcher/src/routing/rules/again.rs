@@ -54,6 +54,7 @@ impl View {
         if !self.covers(replay, &delivery.tenant, delivery.key.hook) {
             return Ok(ReplayAction::Skip);
         }
+
         let only = replay.filter.sink.as_deref();
         let targets = match (&replay.to, replay.kind) {
             (Some(name), _) => {
@@ -66,6 +67,7 @@ impl View {
             }
             (None, _) => return self.repeat(replay, entry),
         };
+
         Ok(match targets.is_empty() {
             true => ReplayAction::Skip,
             false => ReplayAction::Add(targets),
@@ -91,6 +93,7 @@ impl View {
         if is_directed && replay.filter.sink.is_none() {
             return Ok(ReplayAction::Skip);
         }
+
         let mut sinks = match self.judge().decide(delivery, Some(&entry.served))? {
             Outcome::Stay | Outcome::Wait => vec![delivery.sink.clone()],
             Outcome::Replace { targets, .. } => targets.into_iter().map(|it| it.sink).collect(),
@@ -100,6 +103,7 @@ impl View {
             // It leaves the dead letters as filtered, or returns to them with the current reason.
             return Ok(ReplayAction::Requeue(sinks));
         }
+
         let route = self.routes().resolve(&delivery.source, &delivery.tenant);
         let has_filter = |id| route.member(id).is_some_and(|sink| sink.filter.is_some());
         if is_directed || sinks.iter().any(has_filter) {
@@ -109,6 +113,7 @@ impl View {
                 None => !is_directed || self.judge().takes(hook, id),
             });
         }
+
         Ok(match sinks.is_empty() {
             true => ReplayAction::Skip,
             false => ReplayAction::Requeue(sinks),
@@ -136,6 +141,7 @@ impl View {
             .iter()
             .filter(|sink| self.judge().is_on_route(sink, delivery));
         let served = Vec::from_iter(entry.served.iter().chain(on_route).cloned());
+
         let Delivery { source, tenant, .. } = delivery;
         let route = self.routes().resolve(source, tenant);
         if self.active.has_ended(tenant, delivery.key.hook) {
@@ -154,6 +160,7 @@ impl View {
         if route.is_lost(tenant) {
             return Err(Unroutable::TenantRemoved);
         }
+
         let mut sinks = unserved(route, &served);
         if let Some(only) = only {
             let named = route.sinks().iter();
@@ -172,6 +179,7 @@ impl View {
             let successors = BTreeSet::from_iter(successors);
             sinks.retain(|sink| successors.is_empty() || successors.contains(&sink.id));
         }
+
         let targets = targets_of(route.source, &route.source.select(hook, &sinks));
         match targets.is_empty() {
             true => Err(Unroutable::Filtered),

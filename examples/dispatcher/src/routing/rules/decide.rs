@@ -92,6 +92,7 @@ impl<'a> Judge<'a> {
             siblings,
             route: self.routes.resolve(source, tenant),
         };
+
         if delivery.origin.is_directed() {
             return match self.view.is_by_name() || self.view.active.uses(sink) > 0 {
                 true => Ok(Outcome::Stay),
@@ -104,6 +105,7 @@ impl<'a> Judge<'a> {
         if let Some(member) = case.route.member(sink) {
             return case.stay(member);
         }
+
         // The node that runs a transfer may be one that cannot load the route.
         let own = self.own.resolve(source, tenant);
         let can_follow = || match sink.as_trial() {
@@ -116,6 +118,7 @@ impl<'a> Judge<'a> {
                 None => Ok(Outcome::Wait),
             };
         }
+
         match sink.kind() {
             SinkKind::Unrouted => case.route_enqueued(),
             _ if self.view.is_by_name() => Ok(Outcome::Wait),
@@ -214,6 +217,7 @@ impl Case<'_> {
         if self.route.sinks().is_empty() {
             return Ok(Outcome::DeadLetter(self.no_route()));
         }
+
         let Lineage {
             destination,
             successors,
@@ -226,6 +230,7 @@ impl Case<'_> {
                 false => self.end(targets),
             });
         }
+
         if let Some(pair) = successors.pair.and_then(|id| self.route.member(&id)) {
             if may_be_equal(destination.as_ref(), pair.destination.as_ref()) {
                 return Ok(self.replace(vec![self.continue_at(pair)]));
@@ -235,6 +240,7 @@ impl Case<'_> {
                 return Ok(self.end(self.with_trial_copies(targets)?));
             }
         }
+
         let heirs = successors
             .heirs
             .iter()
@@ -301,6 +307,7 @@ impl Case<'_> {
         if view.active.life(tenant).began_later(hook.received_at()) {
             return Ok(Outcome::DeadLetter(tenant_deleted()));
         }
+
         let overdue = self.judge.overdue.without_rollout;
         let (stored, own) = view.both(source, tenant);
         let is_alone = view.is_guest() && !view.peers.has_voter() && !stored.is_managed();
@@ -313,6 +320,7 @@ impl Case<'_> {
             }
             Admission::AwaitRoute => return self.expire(overdue, self.no_route()),
         };
+
         routed.skipped = placement.skipped;
         Ok(Outcome::Replace {
             targets: placement.targets,
@@ -347,6 +355,7 @@ impl Case<'_> {
             tenant,
             ..
         } = self.delivery;
+
         let lacks_tenant = self.route.lacks(tenant);
         // While a canary has the tenant, no part of its lane goes to a shared sink.
         let is_whole = lacks_tenant
@@ -366,6 +375,7 @@ impl Case<'_> {
                 routed: None,
             });
         }
+
         let is_alone = view.is_guest() && view.peers.others.is_empty();
         let has_own_route = !self.judge.own.resolve(source, tenant).sinks().is_empty();
         if is_alone && has_own_route && view.lane_name(sink, tenant).is_none() {
@@ -381,6 +391,7 @@ impl Case<'_> {
                 false => self.follow_own(),
             };
         }
+
         let overdue = self.judge.overdue;
         if self.route.sinks().is_empty() {
             return self.expire(overdue.without_rollout, self.no_route());
@@ -395,6 +406,7 @@ impl Case<'_> {
             };
             return self.expire(overdue, tenant_removed());
         }
+
         let mut unserved = self.unserved()?;
         if is_added {
             // The active version has routed the hook too, so no other sink is owed a copy.
@@ -457,6 +469,7 @@ impl View {
                 || trials.sinks.contains_key(lane.key) && !is_managed
                 || lacks_route && trials.tenants.contains(tenant)
         };
+
         // The trials of a node are relative to its epoch.
         let epoch = match lacks_route {
             true => stored.source.since.max(stored.tenant.since),
@@ -467,6 +480,7 @@ impl View {
         if !self.is_new_route(lane.source, tenant) {
             return has_lane(&self.standing.trials) || peers.any(is_possible);
         }
+
         // A node with the same file has the same lanes.
         let may_want = |peer: &Presence| match peer.has_vote {
             true => peer.version != self.identity.version && is_possible(peer),
@@ -489,6 +503,7 @@ impl View {
             self.routes().resolve(source, tenant),
         );
         let sender = own.route()?.named(self.lane_name(sink, tenant)?)?;
+
         let may_send = match stored.member(sink) {
             Some(stored) => {
                 self.is_by_name() || self.shares_lane(sender, stored) && !self.abstains_from(sink)

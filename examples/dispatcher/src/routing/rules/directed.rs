@@ -67,6 +67,7 @@ impl<'a> Judge<'a> {
                     .as_deref()
                     .is_none_or(|only| only == tenant)
         });
+
         let place = route
             .member(sink)
             .or_else(|| own_routes.find_map(|own| own.member(sink)));
@@ -76,6 +77,7 @@ impl<'a> Judge<'a> {
         let Some(place) = place else {
             return false;
         };
+
         let routed = route.source.select(hook, &[place]);
         let is_unreadable =
             route.source.source.dead_letters_unreadable && !routed.undecided.is_empty();

@@ -110,6 +110,7 @@ impl Mover {
             }
             scan.transfers.push(open.clone());
         }
+
         self.queue.retain(|from| {
             let scan = self.scans.get_mut(from);
             scan.is_some_and(|scan| scan.begin_round(confirmed, with_backlog))
@@ -153,6 +154,7 @@ impl Mover {
                 unfinished.extend(done.extract_if(.., |(from, _)| from.overlaps(&to)));
             }
         }
+
         let mut finished = Vec::new();
         for (_, scan) in done {
             let tallies = once(scan.tally).chain(repeat(Tally::default()));
@@ -176,6 +178,7 @@ impl Scan {
             (self.cursor, self.is_final, self.is_clean) = (None, is_confirmed, true);
             return false;
         }
+
         // A finished one waits for another. After A → B → A each waits for the other, and passes that
         // kept restarting might never end in the same round.
         let restarts =

@@ -58,6 +58,7 @@ impl View {
             names,
             undecided: selection.map_or(&[], |selection| &selection.undecided),
         };
+
         if selection.is_none()
             || self.is_by_name()
             || stored.is_suspended()
@@ -72,6 +73,7 @@ impl View {
                 false => self.place_by_own(&chosen),
             });
         }
+
         let is_active = stored.admits(tenant) || stored.route().is_some() && !own.admits(tenant);
         let is_served = current.admits(tenant) && !current.is_suspended();
         if !is_active && !is_served && !self.is_new_route(source, tenant) {
@@ -80,6 +82,7 @@ impl View {
         if (!is_active || self.is_new_route(source, tenant)) && self.is_behind(source, tenant) {
             return None;
         }
+
         // The selection stands if the hook would get the same sinks again.
         if own.selects_as(stored) && (self.standing.is_active || outdated.is_none()) {
             return Some(self.place_by_own(&chosen));
@@ -94,8 +97,10 @@ impl View {
         if self.is_new_route(source, tenant) {
             return self.route_by_own(hook);
         }
+
         let routed = stored.source.select(hook, &Vec::from_iter(stored.sinks()));
         let mut targets = targets_of(stored.source, &routed);
+
         // A version without the tenant would add the shared sinks.
         let has_tenant = own.tenant.exists() || !stored.tenant.is_in_use();
         if !self.standing.is_active
@@ -108,6 +113,7 @@ impl View {
             let selected = own.source.select(hook, &Vec::from_iter(own.sinks()));
             targets.extend(Chosen::new(hook, own, stored, &selected).additions(&routed));
         }
+
         let skipped = routed.skipped.clone();
         (Placement { targets, skipped }, routed)
     }
@@ -152,6 +158,7 @@ impl View {
                 None => chosen.trial_lane(own),
             }
         };
+
         let targets = chosen
             .names
             .iter()
@@ -249,10 +256,12 @@ impl<'a> Chosen<'a> {
                 _ => is_offered_to_joined |= is_selected,
             }
         }
+
         let joined = pairing
             .joined()
             .filter(|sink| is_chosen(sink) && !is_offered_to_joined);
         additions.extend(joined.map(|sink| self.target(&sink.name, self.trial_lane(sink))));
+
         for target in &mut additions {
             if target.origin == Origin::Routed && target.sink.as_trial().is_some() {
                 target.origin = Origin::Added;

@@ -48,6 +48,7 @@ impl Plan {
             transfers: BTreeSet::new(),
             late_transfers: BTreeSet::new(),
         };
+
         for (id, route) in wanted {
             let old = active.table.get(id);
             let members = route.sinks().iter().map(|sink| {
@@ -65,6 +66,7 @@ impl Plan {
             let new = advance(old, new, active.epoch.number + 1, now);
             plan.routes.set(id, Arc::new(new));
         }
+
         let (mut transfers, mut late_transfers) = (BTreeSet::new(), BTreeSet::new());
         if wanted.contains_key(&catalog_id()) {
             transfers.extend(plan.transfers_outside_routes(active));
@@ -73,6 +75,7 @@ impl Plan {
             plan.add_transfers(active, id, &mut transfers);
             plan.add_late_transfers(active, id, &mut late_transfers);
         }
+
         Self {
             transfers,
             late_transfers,
@@ -119,6 +122,7 @@ impl Plan {
                     self.routes.source(source)
                 };
                 let mut affected = vec![(&**source, route.source.tenant.as_deref())];
+
                 // Tenants with their own sinks can lose the source, or those sinks' hold on it.
                 let reach = |route: &'a Route| {
                     (
@@ -192,6 +196,7 @@ impl Plan {
             if ordered.clone().next().is_none() {
                 continue;
             }
+
             for former in after.history().filter(|id| after.member(id).is_none()) {
                 let successors = after.lineage(former).unwrap_or_default().successors;
                 let is_orphan = successors.all().next().is_none();
@@ -224,6 +229,7 @@ impl Plan {
                 let tenants = tenants.filter(|tenant| routes.tenant(tenant).is_in_use());
                 affected.extend(tenants.map(|tenant| (source, Some(&**tenant))));
             }
+
             for (source, tenant) in affected {
                 let lookup = tenant.unwrap_or_default();
                 let before = active.table.resolve(source, lookup);
@@ -257,6 +263,7 @@ pub(crate) fn transfers_from_earlier_trials(
             by_route.entry(route).or_default().push(transfer);
         }
     }
+
     let mut added = Vec::new();
     for Lane { sink, tenant } in pending {
         let Some(trial) = sink.as_trial() else {
@@ -309,6 +316,8 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
     for sink in all_sinks() {
         ids.extend(active.find(sink).map(|id| (definition(sink), id.clone())));
     }
+
+    // Another sink can take an id only if this change replaces every route that uses it.
     let mut taken: HashSet<SinkId> = ids.values().cloned().collect();
     let mut released = HashMap::<&SinkId, usize>::new();
     for old in routes
@@ -325,6 +334,7 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
         ids.contains_key(&definition(sink))
     };
 
+    // A renamed sink keeps its id, so that its backlog need not move.
     for (id, route) in &routes {
         let old = &active.table.get(id).members;
         for (old, new) in Pairing::by_definition(old, route.sinks()).pairs() {
@@ -334,6 +344,8 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
             }
         }
     }
+
+    // A sink that returns to a route gets its former id back.
     for (id, route) in &routes {
         for sink in route.sinks() {
             for former in &active.table.get(id).formers {
@@ -345,6 +357,8 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
             }
         }
     }
+
+    // Any other sink gets the first unused id of `NAME`, `NAME#2`, `NAME#3` and so on.
     for sink in all_sinks() {
         let numbered = (2..).map(|number| SinkId::from_text(format!("{}#{number}", sink.name)));
         for id in std::iter::once(SinkId::first_named(&sink.name)).chain(numbered) {
@@ -389,6 +403,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64, now: i64) -> Route {
         .map(|sink| &sink.id)
         .eq(new.members.iter().map(|sink| &sink.id));
     new.changed = if has_same_sinks { old.changed } else { epoch };
+
     if !new.is_in_use() {
         // A filter may quote the data of a tenant that is being erased.
         let last = old.members.iter().map(|member| Member {
@@ -404,6 +419,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64, now: i64) -> Route {
         new.source.event_type.clone_from(&old.source.event_type);
         return new;
     }
+
     let pairing = Pairing::of_stored(&old.members, &new.members);
     let leaving = old.members.iter().map(|member| Former {
         id: member.id.clone(),

@@ -51,6 +51,7 @@ impl Proposal {
                     .unwrap_or_else(|| active.routes_to(id))
             }),
         };
+
         let routes = plan.routes.ids().map(|id| {
             let route = Route::clone(plan.routes.get(&id));
             (id, route)
@@ -85,6 +86,7 @@ impl View {
             Some(_) => Mandate::All,
             None => self.peers.mandate(presence, self.active.author),
         };
+
         let wanted = match is_idle && staged.identity.role == self.identity.role {
             true => Wanted::new(),
             false => self.with_staged(staged, |comparison, standing| {
@@ -95,6 +97,7 @@ impl View {
                 }
             }),
         };
+
         let takes_over = is_idle && !self.peers.has_voter();
         let author = match staged.identity.role {
             Role::Serve
@@ -108,6 +111,7 @@ impl View {
         if wanted.is_empty() && author == self.active.author {
             return None;
         }
+
         let mut plan = Plan::new(&self.active, &wanted, staged.identity.revision.number, now);
         // The admin API can give a tenant of a canary its sinks through a node that is active.
         let has_canary = !presence.is_active || self.peers.presences().any(|peer| !peer.is_active);
@@ -129,6 +133,7 @@ impl View {
             epoch: self.active.epoch,
             ..history
         });
+
         let role = staged.identity.role;
         let is_guest = role != Role::Serve && active.author == Author::Serve;
         let mut wanted = self.with_staged(
@@ -153,11 +158,13 @@ impl View {
                         .all(|(own, stored)| own.is_same_sink(stored))
             });
         }
+
         let author = if is_guest || role == Role::Serve {
             Author::Serve
         } else {
             Author::Embedder
         };
+
         let plan = Plan::new(&active, &wanted, staged.identity.revision.number, now);
         let kept_names = Vec::from_iter(
             names

@@ -48,11 +48,13 @@ impl<'a> Comparison<'a> {
             is_active: self.active.exists(),
             ..Standing::default()
         };
+
         let catalog = self.own.source(CATALOG);
         for id in standing.differing.iter().filter(|id| !self.follows_api(id)) {
             let (own, stored) = (self.own.get(id), self.active.table.get(id));
             let has_same_owner = own.is_managed == stored.is_managed || !own.exists();
             standing.is_active &= has_same_owner && own.shape() == stored.shape();
+
             for (old, new) in Pairing::by_definition(stored.sinks(), own.sinks()).pairs() {
                 let is_kept = catalog.sinks().iter().any(|sink| sink.is_same_sink(old));
                 if let Some(new) = new.filter(|new| !is_kept && new.has_destination_of(old))
@@ -62,12 +64,14 @@ impl<'a> Comparison<'a> {
                     name.or_insert_with(|| Arc::clone(&new.name));
                 }
             }
+
             let has_destination = |old| own.sinks().iter().any(|new| new.has_destination_of(old));
             let lost = stored.sinks().iter();
             let lost = lost.filter(|old| old.keeps_order && !has_destination(old));
             standing
                 .abstentions
                 .extend(lost.map(|old| Arc::clone(&old.name)));
+
             match id {
                 RouteId::Source(source) if source == CATALOG => continue,
                 RouteId::Source(source)
@@ -87,6 +91,7 @@ impl<'a> Comparison<'a> {
             }
             standing.trials.add_sinks(own.sinks());
         }
+
         if standing.is_active && standing.differing.contains(&catalog_id()) {
             standing.abstentions = self.other_addresses();
         } else if standing.is_active {
@@ -156,6 +161,7 @@ impl<'a> Comparison<'a> {
             if !is_wanted {
                 continue;
             }
+
             let route = match changes_catalog {
                 _ if own.state == State::Suspended => Some(Arc::new(Route {
                     is_managed: true,
@@ -251,6 +257,7 @@ impl Version {
         if route.is_managed || matches!(route.state, State::Removed | State::Suspended) {
             return Self::default();
         }
+
         let id = match id {
             RouteId::Source(id) => json!(["source", id]),
             RouteId::Tenant(id) => json!(["tenant", id]),

@@ -127,6 +127,7 @@ impl View {
         if changes.is_none() && staged.is_none() {
             return;
         }
+
         let mut candidates = std::mem::take(&mut self.standing.differing);
         let mut compares_all = false;
         if let Some(changes) = changes {
@@ -139,6 +140,7 @@ impl View {
                 .push_back((self.active.epoch.number, writes));
             self.active.apply(changes);
         }
+
         if let Some(Staged { routes, identity }) = staged {
             compares_all |= identity.role != self.identity.role;
             self.identity = identity.clone();
@@ -147,6 +149,7 @@ impl View {
                 candidates.insert(id);
             }
         }
+
         if compares_all {
             candidates.extend(self.own.ids().chain(self.active.table.ids()));
         }
@@ -232,6 +235,7 @@ impl View {
             let name = known.find_map(|trials| trials.sinks.get(trial.key));
             return name.or_else(active).unwrap_or(id.text());
         }
+
         let renamed = self.standing.renamed.get(id);
         renamed
             .or_else(|| self.active.name(id))

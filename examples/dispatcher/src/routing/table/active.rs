@@ -73,6 +73,7 @@ impl Active {
                 *sink.routes.entry(owner(id, &route).cloned()).or_default() += 1;
             }
         }
+
         let previous = self.table.set(id, route);
         for member in previous.sinks() {
             let sink = self.sinks.entry(member.id.clone()).or_default();
@@ -170,6 +171,7 @@ impl Active {
         if route.exists() || tenant == DEFAULT_TENANT {
             return false;
         }
+
         let Some(ending) = self.ending(tenant) else {
             // Earlier releases deleted tenants without ending them. If the file set the last sinks,
             // it has taken the tenant over and removed it.
@@ -180,6 +182,7 @@ impl Active {
                 _ => route.members.iter().any(|sink| is_own(&sink.name)),
             };
         };
+
         let mut routes = self.table.sources_of(tenant).chain([route]);
         routes.all(|route| !route.exists() && route.began < ending.epoch)
     }

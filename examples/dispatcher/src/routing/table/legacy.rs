@@ -53,6 +53,7 @@ impl History {
         } else {
             Author::Serve
         };
+
         let mut routes = BTreeMap::new();
         for (id, json) in self.routes {
             match serde_json::from_str(&json) {
@@ -62,6 +63,7 @@ impl History {
                 }
             }
         }
+
         for (tenant, id) in self.tenant_sinks {
             let route = routes.entry(RouteId::Tenant(tenant)).or_default();
             if route.member(&id).is_none() && route.formers.iter().all(|former| former.id != id) {
@@ -71,11 +73,13 @@ impl History {
                 });
             }
         }
+
         let ids = routes.values().flat_map(Route::history);
         let names = BTreeMap::from_iter(ids.map(|id| (id.clone(), Arc::clone(id.text()))));
         if let Some(catalog) = catalog(&routes, &names, own) {
             routes.insert(catalog_id(), catalog);
         }
+
         RouteChanges {
             author,
             routes: routes.into_iter().collect(),
@@ -120,6 +124,7 @@ fn convert(id: &RouteId, stored: StoredRoute, own: &Route) -> Route {
         },
         ..Former::default()
     });
+
     Route {
         state: if stored.is_active {
             State::Suspended

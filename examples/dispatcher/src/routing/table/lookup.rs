@@ -250,6 +250,7 @@ impl<'a> Resolved<'a> {
                     (&former.destination, former.successors.clone(), former.left)
                 }
             };
+
             let successors = if is_current {
                 successors
             } else {
@@ -273,6 +274,7 @@ impl<'a> Resolved<'a> {
                     _ => successors,
                 }
             };
+
             let lineage = Lineage {
                 destination: destination.clone(),
                 successors,
@@ -280,6 +282,7 @@ impl<'a> Resolved<'a> {
             };
             Some((left, lineage))
         });
+
         candidates
             .max_by_key(|(left, _)| *left)
             .map(|(_, lineage)| lineage)

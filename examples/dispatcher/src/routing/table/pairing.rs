@@ -64,6 +64,7 @@ impl<'a> Pairing<'a> {
         if self.joined.is_empty() || self.pairs.iter().all(Option::is_some) {
             return self;
         }
+
         let mut candidates = HashMap::<_, VecDeque<usize>>::new();
         for &index in &self.joined {
             candidates
@@ -71,6 +72,7 @@ impl<'a> Pairing<'a> {
                 .or_default()
                 .push_back(index);
         }
+
         for (sink, pair) in old.iter().zip(&mut self.pairs) {
             if pair.is_none()
                 && let key @ Some(_) = key(sink)
@@ -80,6 +82,7 @@ impl<'a> Pairing<'a> {
                 *pair = indexes.remove(first);
             }
         }
+
         self.joined = candidates.into_values().flatten().collect();
         self.joined.sort_unstable();
         self
@@ -108,6 +111,7 @@ impl<'a> Pairing<'a> {
         let Some(&index) = by_id.get(id) else {
             return Successors::default();
         };
+
         let (old, pair) = (
             &self.old[index],
             self.pairs[index].map(|new| &self.new[new]),
