@@ -42,6 +42,7 @@ pub(super) async fn candidates<D: Searchable>(db: &D, query: &HookQuery) -> Resu
         filter.tenant.as_deref().map(Term::Tenant),
         filter.source_id.as_deref().map(Term::Source),
     ];
+
     let mut values = Vec::new();
     let mut conditions = and(&mut values, "max_received_at >= ?", filter.since);
     conditions += &and(&mut values, "min_received_at <= ?", filter.until);
@@ -58,6 +59,7 @@ pub(super) async fn candidates<D: Searchable>(db: &D, query: &HookQuery) -> Resu
             last: i64::MAX,
         }]);
     }
+
     let sql = format!(
         "SELECT after_hook, last_hook FROM hook_blocks WHERE true{conditions}
          UNION ALL
@@ -82,6 +84,7 @@ pub(crate) async fn extend(db: &impl Searchable) -> Result<bool> {
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
     let after = first(&rows, "indexed_to")?.unwrap_or(0);
     let newest = first(&rows, "newest")?.unwrap_or(0);
+
     let Some(horizon) = db.sequence_horizon().await? else {
         return Ok(false);
     };
@@ -90,9 +93,11 @@ pub(crate) async fn extend(db: &impl Searchable) -> Result<bool> {
         delete_blocks(db, &format!("last_hook > {horizon}")).await?;
         return Ok(false);
     }
+
     if let Some(summary) = db.search_state().recent.take(after) {
         return write_block(db, summary).await.map(|()| true);
     }
+
     let incomplete_at = &db.search_state().incomplete_at;
     if incomplete_at.load(Ordering::Relaxed) == newest {
         return Ok(false);
@@ -119,6 +124,7 @@ async fn end_of_block(db: &impl Searchable, after: i64) -> Result<Option<i64>> {
          FROM (SELECT seq, kept_at, source, tenant FROM hooks WHERE seq > $1 ORDER BY seq LIMIT {BLOCK_HOOKS}) h
          GROUP BY 1, 2"
     );
+
     let recorded_to = &db.search_state().recorded_to;
     let (mut last, mut count) = (after, 0);
     for row in db.read(Statement::new(sql, values![after])).await? {
@@ -133,6 +139,7 @@ async fn end_of_block(db: &impl Searchable, after: i64) -> Result<Option<i64>> {
             db.recorder().hook(source, tenant, at);
         }
     }
+
     recorded_to.store(last, Ordering::Relaxed);
     Ok((count == BLOCK_HOOKS as i64).then_some(last))
 }
@@ -151,6 +158,7 @@ async fn read_block(db: &impl Searchable, range: Range) -> Result<Summary> {
     {
         summary.add_term(Term::Unrouted);
     }
+
     let tenant = hook_tenant("tenant");
     let sql = format!(
         "SELECT kept_at, source, {tenant} AS tenant, request FROM hooks
@@ -204,6 +212,7 @@ async fn delete_blocks(db: &impl Searchable, condition: &str) -> Result<()> {
         .iter()
         .map(|row| row.get("last_hook"))
         .collect::<Result<_>>()?;
+
     for batch in blocks.chunks(BLOCKS_PER_DELETE) {
         let (shards, blocks) = (list(0..i64::from(SHARDS)), list(batch.iter().copied()));
         let statements = [

@@ -93,6 +93,7 @@ pub(super) async fn scan(
         .key
         .as_ref()
         .map_or(query.limit.max(1), |_| BLOCK_HOOKS);
+
     for mut range in ranges(db, query, order).await? {
         range.after = range.after.max(query.filter.after_hook.unwrap_or(i64::MIN));
         while let Some(range) = remainder(range, found.next, order) {
@@ -102,6 +103,7 @@ pub(super) async fn scan(
             if is_spent {
                 return Ok(found);
             }
+
             let started = Instant::now();
             let window = window::read(db, query, range, order, size).await?;
             hooks_read += window.hooks.len();
@@ -109,6 +111,7 @@ pub(super) async fn scan(
             if pacing == Pacing::YieldToIngest && (hooks_read > BLOCK_HOOKS || bytes_read > 0) {
                 yield_to_ingest(db, started.elapsed()).await?;
             }
+
             let count = window.hooks.len();
             for hook in window.hooks {
                 found.add(hook);
@@ -122,6 +125,7 @@ pub(super) async fn scan(
             size = (4 * count).min(BLOCK_HOOKS);
         }
     }
+
     found.next = None;
     found.progress.complete = true;
     Ok(found)

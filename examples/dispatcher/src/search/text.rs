@@ -27,12 +27,14 @@ pub(super) async fn search<D: Database>(
     if hooks.is_empty() {
         return Ok(HashMap::new());
     }
+
     let sql = format!(
         "SELECT seq, {} FROM hooks WHERE seq IN ({})",
         D::BODY,
         list(hooks)
     );
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
+
     let spellings = spellings(text);
     let searching = tokio::task::spawn_blocking(move || {
         let mut matches = HashMap::new();
@@ -119,10 +121,12 @@ fn find(mut body: Vec<u8>, spellings: &[Spelling]) -> Option<Excerpt> {
             .read_to_end(&mut inflated);
         body = inflated;
     }
+
     let body = String::from_utf8_lossy(&body);
     let lowered = body.to_ascii_lowercase();
     // Most bodies do not match, and `contains` is much faster than a search for positions.
     let candidates = spellings.iter().filter(|it| lowered.contains(&it.first));
+
     let mut partial = None;
     for found in candidates.flat_map(|text| text.matches(&lowered)) {
         if is_whole(&body, &found) {

@@ -51,6 +51,7 @@ pub(super) async fn read<D: Database>(
         .as_deref()
         .map(|name| db.sinks().ids(name))
         .unwrap_or_default();
+
     for row in &rows {
         if window.body_bytes >= MAX_BODY_BYTES {
             window.ends_range = false;
@@ -62,6 +63,7 @@ pub(super) async fn read<D: Database>(
         }
         window.hooks.push(hook);
     }
+
     if let Some(text) = &query.text {
         let candidates = Vec::from_iter(
             window
@@ -101,6 +103,7 @@ fn select<D: Database>(
         conditions += &and(&mut values, &D::contains("request"), literal);
     }
     conditions += &of_deliveries(db, query, &mut values);
+
     let other_sink = match query.filtered {
         true => &format!(
             "CASE WHEN {WAS_FILTERED} THEN NULL ELSE (SELECT min(sink) FROM deliveries WHERE hook = seq AND origin <> {Directed}) END"
@@ -111,6 +114,7 @@ fn select<D: Database>(
         Order::NewestFirst => "DESC",
         Order::OldestFirst => "ASC",
     };
+
     // With parameters as bounds, PostgreSQL would plan for a small range and sort all of it.
     let (Range { after, last }, body_size) = (range, D::BODY_SIZE);
     let sql = format!(
@@ -141,6 +145,7 @@ fn of_deliveries(db: &impl Database, query: &HookQuery, values: &mut Vec<Value>)
             false => format!(" AND {lacks}"),
         };
     }
+
     let mut delivery = and_sink(db, values, "sink", query.filter.sink.as_deref());
     delivery += &and(values, "code = ?", query.filter.code.as_deref());
     if let Some(state) = query.state {
@@ -161,6 +166,7 @@ fn examine(row: &Row, query: &HookQuery, sink: &[SinkId]) -> Result<Examined> {
         is_match: false,
         excerpt: None,
     };
+
     if let Some(request) = row.get::<Option<String>>("request")? {
         let (fields, filter) = (SearchFields::parse(&request), &query.filter);
         hook.received_at = fields.received_at.unwrap_or(hook.received_at);
