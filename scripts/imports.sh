@@ -35,8 +35,8 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
-sender batch contention departure drain encoding envelope error message plugin rate_limited_log retry routes sink
-routes drain encoding envelope error field filter message plugin rate_limit retry sink value
+sender batch contention departure drain encoding envelope error message plugin rate_limited_log retry routes sink watchdog
+routes contention drain encoding envelope error field filter message plugin rate_limit retry sink value watchdog
 plugin claim contention departure drain encoding envelope error message rate_limited_log retry sink value
 consume error message plugin rate_limit rate_limited_log retry sink stop
 batch adaptive departure drain error runtime sink
@@ -51,7 +51,8 @@ contention -
 value -
 departure error
 retry error
-drain error
+watchdog contention
+drain contention error
 error -
 stop -
 rate_limit -

@@ -1,13 +1,93 @@
-//! Shows whether a future waits for something that another future holds, such as a permit.
+//! Shows what a future holds that others may need, and whether it waits for another future.
 //!
-//! The wait can be inside any number of wrapped sinks, so it is reported through a thread-local.
+//! Both can happen inside any number of wrapped sinks, so they are reported through a thread-local.
+//! The watchdog observes its sends in this way. For any other future, the reports have no effect.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use smallvec::SmallVec;
 
 thread_local! {
-    static IS_BLOCKED: Cell<bool> = const { Cell::new(false) };
+    static CURRENT: RefCell<Option<Contention>> = const { RefCell::new(None) };
+}
+
+/// Identifies the futures that are observed together, such as the sends of one sender.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Observer(pub(crate) usize);
+
+/// The reports of one future.
+#[derive(Default)]
+pub(crate) struct Contention {
+    observer: Observer,
+    /// Whether the last poll met an unfinished [`contended`] wait.
+    pub(crate) is_blocked: bool,
+    held: SmallVec<[Demand; 4]>,
+}
+
+/// A flag that belongs to a resource. A waiter raises it if the holders' observer cannot see the
+/// wait, as with a drain or another sender.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Demand(Arc<AtomicBool>);
+
+impl Contention {
+    /// Runs one poll of the future, and collects its reports.
+    pub(crate) fn observe<T>(&mut self, observer: Observer, poll: impl FnOnce() -> T) -> T {
+        (self.observer, self.is_blocked) = (observer, false);
+        let outer = CURRENT.replace(Some(std::mem::take(self)));
+        let _restore = Restore { own: self, outer };
+        poll()
+    }
+
+    /// Whether the future holds a resource whose demand has been raised.
+    pub(crate) fn is_in_demand(&self) -> bool {
+        self.held.iter().any(Demand::is_raised)
+    }
+}
+
+/// Ends an observation, even if the poll panics.
+struct Restore<'a> {
+    own: &'a mut Contention,
+    outer: Option<Contention>,
+}
+
+impl Drop for Restore<'_> {
+    fn drop(&mut self) {
+        *self.own = CURRENT.replace(self.outer.take()).unwrap_or_default();
+        with_current(|outer| outer.is_blocked |= self.own.is_blocked);
+    }
+}
+
+impl Demand {
+    /// Reports that the current future holds the resource, until it calls [`release_all`].
+    pub(crate) fn hold(&self) {
+        with_current(|current| {
+            let is_other = |it: &Self| !Arc::ptr_eq(&it.0, &self.0);
+            let exists = |it: &Self| Arc::strong_count(&it.0) > 1;
+            current.held.retain(|it| is_other(it) && exists(it));
+            current.held.push(self.clone());
+        });
+    }
+
+    pub(crate) fn raise(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_raised(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Reports that the current future holds no resource.
+pub(crate) fn release_all() {
+    with_current(|current| current.held.clear());
+}
+
+pub(crate) fn current_observer() -> Option<Observer> {
+    with_current(|current| current.observer)
 }
 
 /// Marks `wait` as a wait that only another future can end.
@@ -15,17 +95,15 @@ pub(crate) async fn contended<T>(wait: impl Future<Output = T>) -> T {
     let mut wait = pin!(wait);
     poll_fn(|cx| {
         let polled = wait.as_mut().poll(cx);
-        if polled.is_pending() {
-            IS_BLOCKED.set(true);
-        }
+        with_current(|current| current.is_blocked |= polled.is_pending());
         polled
     })
     .await
 }
 
-/// Runs one poll of a future, and returns whether it met an unfinished [`contended`] wait.
-pub(crate) fn is_blocked(poll: impl FnOnce()) -> bool {
-    let outer = IS_BLOCKED.replace(false);
-    poll();
-    IS_BLOCKED.replace(outer || IS_BLOCKED.get())
+fn with_current<T>(visit: impl FnOnce(&mut Contention) -> T) -> Option<T> {
+    // A delivery can start in the destructor of another thread-local, after this one has ended.
+    CURRENT
+        .try_with(|it| it.borrow_mut().as_mut().map(visit))
+        .ok()?
 }

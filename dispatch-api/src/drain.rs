@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::contention::Demand;
 use crate::error::{Outcome, SinkError};
 
 /// The result of draining a sink.
@@ -66,6 +67,7 @@ struct Shared {
     /// The number of deliveries in flight. The top bit is [`CLOSED`].
     state: AtomicU64,
     idle: Notify,
+    demand: Demand,
 }
 
 impl InFlight {
@@ -82,6 +84,8 @@ impl InFlight {
         let guard = InFlightGuard {
             shared: Arc::clone(&self.shared),
         };
+        guard.report_held();
+
         // If the counter is closed, dropping the guard undoes the increment.
         (before & CLOSED == 0).then_some(guard)
     }
@@ -122,6 +126,7 @@ impl InFlight {
     /// deadline has passed.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let running = self.shared.state.fetch_or(CLOSED, Ordering::AcqRel) & !CLOSED;
+        self.shared.demand.raise();
 
         let all_left = async {
             loop {
@@ -170,6 +175,13 @@ impl InFlight {
 #[derive(Debug)]
 pub struct InFlightGuard {
     shared: Arc<Shared>,
+}
+
+impl InFlightGuard {
+    /// Reports that a drain would wait for the current future.
+    pub(crate) fn report_held(&self) {
+        self.shared.demand.hold();
+    }
 }
 
 impl Drop for InFlightGuard {

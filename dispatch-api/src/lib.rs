@@ -91,6 +91,7 @@ mod sink;
 mod stop;
 #[doc(hidden)]
 pub mod value;
+mod watchdog;
 
 #[doc(hidden)]
 pub use crate::compat::*;

@@ -331,9 +331,9 @@ impl<T> Queue<T> {
 
     /// Returns a batch if one is due and may be sent, and otherwise how long to wait.
     ///
-    /// Each entry passes `screen` on its way into a batch. If `screen` keeps the entry, it must
+    /// Each entry passes `filter` on its way into a batch. If `filter` keeps the entry, it must
     /// give the entry its result, and the batch takes another one. A batch can thus be empty.
-    pub(super) fn next(&mut self, now: Instant, screen: impl Fn(T) -> Option<T>) -> Next<T> {
+    pub(super) fn next(&mut self, now: Instant, filter: impl Fn(T) -> Option<T>) -> Next<T> {
         if self.settings.adaptive_inflight != self.adaptive.is_some() {
             let is_adaptive = self.settings.adaptive_inflight;
             self.adaptive = is_adaptive.then(|| AdaptiveLimit::new(self.initial_limit(), now));
@@ -363,7 +363,7 @@ impl<T> Queue<T> {
         } else {
             return Next::Wait(Some(due));
         };
-        Next::Send(self.form_batch(reason, now, screen))
+        Next::Send(self.form_batch(reason, now, filter))
     }
 
     /// Releases the reservation of a finished request.
@@ -481,7 +481,7 @@ impl<T> Queue<T> {
         &mut self,
         reason: FlushReason,
         now: Instant,
-        screen: impl Fn(T) -> Option<T>,
+        filter: impl Fn(T) -> Option<T>,
     ) -> Batch<T> {
         let mut entries = Vec::with_capacity(self.settings.max_entries.get());
         let (mut bytes, mut oldest) = (0, None::<Instant>);
@@ -501,7 +501,7 @@ impl<T> Queue<T> {
             }
 
             let waiting = self.take_head(&key);
-            let Some(entry) = screen(waiting.entry) else {
+            let Some(entry) = filter(waiting.entry) else {
                 self.settle(&tenant, size);
                 if !reserved.lanes.contains(&key) {
                     self.forget_if_empty(&key);

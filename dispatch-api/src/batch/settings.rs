@@ -90,6 +90,11 @@ impl QueueFull {
             format!("{}: the batch queue has reached {what}", self.as_str()),
         )
     }
+
+    /// Whether [`QueueFull::into_error`] made `error` from this limit.
+    pub(crate) fn caused(self, error: &SinkError) -> bool {
+        error.code() == "BatchQueueFull" && error.text().starts_with(self.as_str())
+    }
 }
 
 /// The event that caused a batch to be sent.

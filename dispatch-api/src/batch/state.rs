@@ -145,7 +145,7 @@ impl<E> State<E> {
         }
 
         let round_trip = self.round_trip;
-        let screen = |slot: Slot<E>| {
+        let filter = |slot: Slot<E>| {
             let departure = slot.caller.departure.as_ref();
             let Some(error) = departure.and_then(|it| it.rejection(round_trip, now)) else {
                 return Some(slot);
@@ -154,7 +154,7 @@ impl<E> State<E> {
             None
         };
         loop {
-            let batch = match self.queue.next(now, screen) {
+            let batch = match self.queue.next(now, filter) {
                 Next::Send(batch) => batch,
                 wait @ Next::Wait(_) => return wait,
             };

@@ -103,6 +103,9 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
     /// [`Guarantees::supports_attributes`].
     const HAS_FIXED_ATTRIBUTES: bool = false;
 
+    /// See [`Sink::may_read_task_locals`].
+    const MAY_READ_TASK_LOCALS: bool = true;
+
     /// Validates the options and creates the publisher, without network access.
     ///
     /// `problems` contains the problems that were found in reading the options. The affected
@@ -484,6 +487,10 @@ impl<P: Publish> Sink for ManagedSink<P> {
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         self.publish.ordering_key(envelope, ctx)
+    }
+
+    fn may_read_task_locals(&self) -> bool {
+        P::MAY_READ_TASK_LOCALS || self.services.claim_check().is_some()
     }
 
     fn describe(&self) -> Option<Description> {

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::runtime::Handle;
 
-use super::succession::in_place;
+use super::succession::Succession;
 use super::{NamedSink, Routed, Selection, SinkGuard, TenantRoutes};
+use crate::drain::InFlightGuard;
 use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, SinkError};
 use crate::message::context::DeliveryContext;
-use crate::sink::{Receipt, contained};
+use crate::sink::{Ordering, Receipt};
 
 impl TenantRoutes {
     /// Makes one [direct](DeliveryContext::direct) attempt at each sink that the hook's route and
@@ -27,8 +29,7 @@ impl TenantRoutes {
     ///
     /// [`DeliveryOptions`](super::DeliveryOptions) do not apply here; they need a
     /// [`Dispatcher`](crate::dispatch::Dispatcher). If the future is dropped, the outcomes of its
-    /// deliveries are unknown. Keep polling it: during a swap or an upload to the claim check, it
-    /// can hold back its ordering key for up to twice the sink's timeout.
+    /// deliveries are unknown.
     ///
     /// # Errors
     ///
@@ -82,12 +83,13 @@ impl TenantRoutes {
         previous: Option<DeliverError>,
     ) -> Result<BTreeMap<String, Receipt>, DeliverError> {
         let attempt = self.begin_attempt(hook, previous)?;
-        let hook = attempt.hook();
-        let mut deliveries = Vec::new();
-        for (sink, ctx) in attempt.remaining(&ctx) {
-            deliveries.push(async move { (sink.name(), self.deliver_to(sink, hook, &ctx).await) });
+        if !attempt.uses_timers() {
+            return attempt.run(&self.succession, &ctx).await;
         }
-        attempt.finish(join_all(deliveries).await)
+
+        let succession = Arc::clone(&self.succession);
+        let run = async move { attempt.run(&succession, &ctx).await };
+        self.watchdog.run_once(run).await
     }
 
     /// Selects the sinks of one attempt. `previous` is the error of the attempt before it.
@@ -114,24 +116,6 @@ impl TenantRoutes {
             receipts,
             errors,
         })
-    }
-
-    pub(crate) async fn deliver_to(
-        &self,
-        sink: &SinkGuard,
-        hook: &Envelope,
-        ctx: &DeliveryContext,
-    ) -> Result<Receipt, SinkError> {
-        let ticket = self.succession.ticket(sink, hook, ctx);
-        let mut place = match &ticket {
-            Some(ticket) => Some(ticket.enter().await?),
-            None => None,
-        };
-        let delivering =
-            contained(async { in_place(place.as_mut(), sink.deliver(hook, ctx)).await });
-        delivering
-            .await
-            .inspect_err(|error| sink.note_if_closed(error))
     }
 
     /// Whether the sink is on the hook's route, whatever its filter selects.
@@ -168,6 +152,33 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
+    async fn run(
+        &self,
+        succession: &Succession,
+        ctx: &DeliveryContext,
+    ) -> Result<BTreeMap<String, Receipt>, DeliverError> {
+        let guards = self.selection.sinks.iter().flat_map(|sink| &sink.guard);
+        guards.for_each(InFlightGuard::report_held);
+
+        let mut deliveries = Vec::new();
+        for (sink, ctx) in self.remaining(ctx) {
+            deliveries.push(async move {
+                (
+                    sink.name(),
+                    succession.deliver(sink, &self.hook, &ctx).await,
+                )
+            });
+        }
+        self.finish(join_all(deliveries).await)
+    }
+
+    /// The watchdog needs Tokio's timers, but a simple sink also works without them.
+    fn uses_timers(&self) -> bool {
+        let mut guarantees = self.selection.sinks.iter().map(|sink| sink.guarantees());
+        Handle::try_current().is_ok()
+            && guarantees.any(|it| it.timeout.is_some() || it.ordering == Ordering::PerKey)
+    }
+
     pub(crate) fn hook(&self) -> &Envelope {
         &self.hook
     }

@@ -59,6 +59,7 @@ use crate::plugin::registry::SinkKey;
 use crate::plugin::shown;
 pub use crate::rate_limit::RateLimit;
 use crate::retry::RetryPolicy;
+use crate::watchdog::Watchdog;
 
 /// The active routes of a host.
 ///
@@ -72,7 +73,9 @@ pub struct TenantRoutes {
     swapping: Mutex<OpenSinks>,
     swapped: watch::Sender<()>,
     meters: Mutex<Meters>,
-    pub(crate) succession: Succession,
+    pub(crate) succession: Arc<Succession>,
+    /// Watches the calls of `deliver` and its variants.
+    watchdog: Arc<Watchdog>,
 }
 
 impl TenantRoutes {
@@ -87,7 +90,8 @@ impl TenantRoutes {
             swapping: Mutex::new(staged.opened),
             swapped: watch::Sender::new(()),
             meters: Mutex::default(),
-            succession: Succession::default(),
+            succession: Arc::default(),
+            watchdog: Arc::default(),
         }
     }
 

@@ -19,13 +19,14 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use super::SinkGuard;
+use crate::contention::Demand;
 use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
 use crate::plugin::check_in::turns::{Turn, Turns};
 use crate::plugin::check_in::{DEFAULT_TIMEOUT, holding_for_first_poll};
-use crate::sink::{Ordering, Sink};
+use crate::sink::{Ordering, Receipt, Sink, contained};
 
 /// The keys that have deliveries in flight.
 #[derive(Default)]
@@ -54,6 +55,7 @@ struct Sender {
     progress_at: Instant,
     /// Each delivery in flight holds a receiver. Dropping this sender abandons those deliveries.
     deliveries: watch::Sender<()>,
+    demand: Demand,
 }
 
 /// One delivery's reference to the line of its key.
@@ -78,6 +80,24 @@ pub(crate) struct Place<'a> {
 }
 
 impl Succession {
+    /// Delivers a hook after the deliveries of its key at the sink's predecessors.
+    pub(crate) async fn deliver(
+        &self,
+        sink: &SinkGuard,
+        hook: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Receipt, SinkError> {
+        let ticket = self.ticket(sink, hook, ctx);
+        let mut place = match &ticket {
+            Some(ticket) => Some(ticket.enter().await?),
+            None => None,
+        };
+
+        contained(async { in_place(place.as_mut(), sink.deliver(hook, ctx)).await })
+            .await
+            .inspect_err(|error| sink.note_if_closed(error))
+    }
+
     /// Returns a ticket for the hook's key, or `None` if the sink does not order concurrent
     /// deliveries.
     pub(crate) fn ticket<'a>(
@@ -159,21 +179,27 @@ impl Ticket<'_> {
     fn try_enter<'a>(&'a self, line: &'a Line) -> Option<Place<'a>> {
         let (sink, serial) = (self.guard.instance(), self.guard.serial);
         let mut senders = lock(&line.senders);
-        if senders.iter().any(|it| self.follows(it)) {
+        if let Some(predecessor) = senders.iter().find(|it| self.follows(it)) {
+            predecessor.demand.raise();
             return None;
         }
+
         let abandoned = match senders.iter_mut().find(|it| Arc::ptr_eq(&it.sink, sink)) {
             Some(sender) => {
                 sender.serial = sender.serial.min(serial);
+                sender.demand.hold();
                 sender.deliveries.subscribe()
             }
             None => {
                 let (deliveries, abandoned) = watch::channel(());
+                let demand = Demand::default();
+                demand.hold();
                 senders.push(Sender {
                     sink: Arc::clone(sink),
                     serial,
                     progress_at: Instant::now(),
                     deliveries,
+                    demand,
                 });
                 abandoned
             }

@@ -14,7 +14,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use super::lock;
-use crate::batch::{Answer, BatchSettings};
+use crate::batch::{Answer, BatchSettings, QueueFull};
 use crate::contention::contended;
 use crate::departure::{Departure, Gate, RoundTrip, Stage, TimeLimit, timed_out};
 use crate::encoding::Fingerprint;
@@ -29,6 +29,10 @@ use crate::sink::{ConcurrencyLimit, Ordering, Sink};
 /// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
 /// may request a delay of zero.
 const MIN_DEFERRAL: Duration = Duration::from_millis(10);
+
+/// After a delivery has not fitted into the sink's queue for this long, new ones wait behind it.
+/// Small messages could otherwise take the free bytes indefinitely.
+const MAX_OVERTAKING: Duration = Duration::from_secs(1);
 
 /// How long past its deadline the sender waits for a delivery. A sink normally ends a delivery at
 /// the deadline itself, and knows the outcome better than the sender does. This limit ends
@@ -60,6 +64,8 @@ pub(super) struct SinkCapacity {
     round_trip: Option<Mutex<RoundTrip>>,
     /// Lets one deferred delivery at a time try again, because each try encodes its message.
     deferred: Semaphore,
+    /// Held by a deferred delivery that new ones must no longer overtake.
+    starved: Semaphore,
     finished: Notify,
 }
 
@@ -95,6 +101,7 @@ impl SinkCapacity {
             deliveries: Semaphore::new(limit.min(Semaphore::MAX_PERMITS)),
             round_trip: (!has_queue).then(Mutex::default),
             deferred: Semaphore::new(1),
+            starved: Semaphore::new(1),
             finished: Notify::new(),
         }
     }
@@ -144,7 +151,12 @@ impl SinkCapacity {
             }
         };
 
-        let mut deferred = None;
+        if self.starved.available_permits() == 0 {
+            hold_turn();
+            drop(acquire(&self.starved, time.deadline).await?);
+        }
+
+        let (mut deferred, mut deferred_at, mut starved) = (None, None, None);
         loop {
             let started = Instant::now();
             let is_late = |it: &Mutex<RoundTrip>| lock(it).is_too_late(time, started);
@@ -155,7 +167,7 @@ impl SinkCapacity {
             let mut delivery = pin!(deliver());
             // The first poll fixes the message's position, so Tokio's budget must not cut it short.
             let Some(result) = poll_immediate(unconstrained(delivery.as_mut())).await else {
-                drop((hold_turn, deferred));
+                drop((hold_turn, deferred, starved));
                 if departure.is_some_and(|it| it.stage() != Stage::Direct) {
                     // The batcher wakes this task by the deadline, so most sends need no second timer.
                     next_wakeup().await;
@@ -177,6 +189,10 @@ impl SinkCapacity {
             hold_turn();
             deferred = deferred.or_else(|| self.deferred.try_acquire().ok());
             if deferred.is_some() {
+                let lacks_bytes = result.as_ref().is_err_and(|it| QueueFull::Bytes.caused(it));
+                if lacks_bytes && started - *deferred_at.get_or_insert(started) >= MAX_OVERTAKING {
+                    starved = starved.or_else(|| self.starved.try_acquire().ok());
+                }
                 let until = started + delay.min(time.deadline - started);
                 let _ = timeout_at(until, self.finished.notified()).await;
             } else {

@@ -7,28 +7,28 @@ mod capacity;
 mod outgoing;
 mod target;
 mod tenant;
-mod watchdog;
 
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
 use self::target::{Attempted, Sending, Target};
 use self::tenant::Tenant;
-use self::watchdog::{Job, Watchdog};
 use crate::departure::{TimeLimit, timed_out};
-use crate::drain::{DrainReport, InFlight};
+use crate::drain::{DrainReport, InFlight, InFlightGuard};
 use crate::error::{ErrorChain, Outcome, SinkError};
 use crate::plugin::{HostServices, Pool};
 use crate::rate_limited_log::RateLimitedLog;
 use crate::retry::{Draw, RetryPolicy};
 use crate::routes::TenantRoutes;
 use crate::sink::{Receipt, Sink};
+use crate::watchdog::{Job, Kind, Watchdog};
 
 /// The default timeout of a send. It is one minute shorter than the five-minute deduplication
 /// window of a FIFO queue, so that the last request still arrives within the window.
@@ -174,8 +174,7 @@ impl Sender {
     ///
     /// An interceptor, or another sink that [may read task-locals](Sink::may_read_task_locals),
     /// runs in the caller's task for as long as possible. Its sends move to the background only if
-    /// they are not polled for about 200 ms while other sends wait. With such a sink, spawn the
-    /// sends if you read their results slowly.
+    /// they are not polled for about 200 ms while another send, a swap or a drain waits for them.
     pub fn send<M: Into<Outgoing>>(
         &self,
         message: M,
@@ -184,14 +183,11 @@ impl Sender {
         // Count the send before the future is polled, so that a drain also waits for a spawned send
         // whose task has not started.
         let running = shared.in_flight.enter();
-        async move {
-            let _running = running?;
-            shared.send(message, timeout).await
-        }
+        async move { shared.send(message, timeout, running?).await }
     }
 
-    /// Waits until the futures of all earlier calls of [`send`](Self::send), on any clone, have
-    /// finished or the deadline has passed. Later calls fail with `SinkClosed`. The sinks stay open.
+    /// Waits until all earlier calls of [`send`](Self::send), on any clone, have their results or
+    /// the deadline has passed. Later calls fail with `SinkClosed`. The sinks stay open.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let Shared {
             in_flight, target, ..
@@ -205,34 +201,49 @@ impl Shared {
         self: Arc<Self>,
         message: Outgoing,
         timeout: Duration,
+        running: InFlightGuard,
     ) -> Result<Receipt, SinkError> {
         let began = Instant::now();
         let deadline = began + timeout;
         let (envelope, ctx) = message.into_delivery(&self.source, &self.services);
-        let mut sending = Sending {
+        // The state is outside the job, because it must survive an eviction.
+        let sending = Arc::new(AsyncMutex::new(Sending {
             envelope,
             ctx: ctx.with_deadline(deadline),
             time: TimeLimit { began, deadline },
             results: None,
             may_be_stored: false,
-        };
+            running: Some(running),
+        }));
 
+        let mut was_evicted = false;
         loop {
-            let (shared, mut own) = (Arc::clone(&self), sending.clone());
+            let shared = Arc::clone(&self);
+            let sending = Arc::clone(&sending).try_lock_owned();
+            let mut sending = sending.expect("an eviction drops the previous job");
+            sending.may_be_stored |= was_evicted;
+
             let send = |job: Arc<Job>| async move {
-                match shared.make_attempts(&mut own, &job).await {
-                    Err(error) if own.may_be_stored => Err(error.with_unknown_outcome()),
+                let result = shared.make_attempts(&mut sending, &job).await;
+                sending.running = None;
+                match result {
+                    Err(error) if sending.may_be_stored => Err(error.with_unknown_outcome()),
                     result => result,
                 }
             };
-            match self.watchdog.run(sending.time, send).await {
+            match self
+                .watchdog
+                .run(began, Kind::Send { deadline }, send)
+                .await
+            {
                 Some(result) => return result,
-                None => sending.may_be_stored = true,
+                None => was_evicted = true,
             }
         }
     }
 
     async fn make_attempts(&self, sending: &mut Sending, job: &Job) -> Result<Receipt, SinkError> {
+        sending.report_no_sink();
         let selected = self.target.select(sending)?;
         job.set_needs_caller(selected.needs_caller()).await;
         let tenant = sending.envelope.tenant_id().unwrap_or_default();
@@ -247,10 +258,13 @@ impl Shared {
         loop {
             let (turn, selected) = match ready.take() {
                 Some(ready) => ready,
-                None => match timeout_at(sending.time.deadline, place.turn()).await {
-                    Ok(turn) => (turn, self.target.select(sending)?),
-                    Err(_) => return Err(last_error.unwrap_or_else(timed_out)),
-                },
+                None => {
+                    sending.report_no_sink();
+                    match timeout_at(sending.time.deadline, place.turn()).await {
+                        Ok(turn) => (turn, self.target.select(sending)?),
+                        Err(_) => return Err(last_error.unwrap_or_else(timed_out)),
+                    }
+                }
             };
             job.set_needs_caller(selected.needs_caller()).await;
             let error = match selected.attempt(turn, sending).await {
@@ -275,6 +289,7 @@ impl Shared {
 
             last_error = Some(error);
             place.end_attempt();
+            sending.report_no_sink();
             sleep_until(retry_at).await;
             sending.ctx.count_attempt();
         }

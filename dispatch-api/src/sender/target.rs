@@ -8,7 +8,9 @@ use smallvec::{SmallVec, smallvec};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
+use crate::contention;
 use crate::departure::{Departure, Gate, TimeLimit};
+use crate::drain::InFlightGuard;
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
@@ -26,7 +28,6 @@ pub(super) enum Target {
 }
 
 /// The state of a send between its attempts.
-#[derive(Clone)]
 pub(super) struct Sending {
     pub(super) envelope: Envelope,
     pub(super) ctx: DeliveryContext,
@@ -35,6 +36,16 @@ pub(super) struct Sending {
     pub(super) results: Option<DeliverError>,
     /// Whether an earlier attempt may have stored the message.
     pub(super) may_be_stored: bool,
+    /// Counts the send for the sender's drain, until the send has its result.
+    pub(super) running: Option<InFlightGuard>,
+}
+
+impl Sending {
+    /// Reports that the send holds no sink, so that only the sender's drain can wait for it.
+    pub(super) fn report_no_sink(&self) {
+        contention::release_all();
+        self.running.iter().for_each(InFlightGuard::report_held);
+    }
 }
 
 /// The sinks of one attempt. A swap waits until this is dropped.
@@ -205,7 +216,7 @@ async fn attempt_routed(
         let turn = Arc::clone(&turn);
         deliveries.push(async move {
             let departure = ctx.departure.as_ref();
-            let deliver = || routes.deliver_to(sink, hook, &ctx);
+            let deliver = || routes.succession.deliver(sink, hook, &ctx);
             let hold_turn = move || turn.hold();
             let result = to
                 .capacity

@@ -13,7 +13,8 @@ use dispatch_api::plugin::{
     DrainReport, Guarantees, HostServices, InFlight, Ordering, Registry, SinkPlugin,
 };
 use dispatch_api::routes::{NamedSink, TenantRoutes};
-use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Sender, Sink, SinkError};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -291,4 +292,30 @@ async fn a_failed_store_is_retried_and_an_existing_reference_is_reused() {
     sleep(20 * SECOND).await;
     assert!(running.outbox.take_dead().is_empty());
     assert_eq!(running.outbox.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unpolled_upload_does_not_hold_its_key() {
+    for (first_is_send, second_is_send) in
+        [(true, true), (true, false), (false, true), (false, false)]
+    {
+        let Fixture { inner, named, .. } = fixture(TYPICAL);
+        let routes = Arc::new(TenantRoutes::new(table([named])));
+        let deliver = async |is_send, hook: Envelope| match is_send {
+            true => Sender::for_routes(Arc::clone(&routes), "github")
+                .send(hook)
+                .await
+                .is_ok(),
+            false => routes.deliver(&hook).await.is_ok(),
+        };
+
+        let mut unpolled = Box::pin(deliver(first_is_send, hook_of_size(1, LIMIT + 1)));
+        assert!((&mut unpolled).now_or_never().is_none());
+        let began = Instant::now();
+        assert!(deliver(second_is_send, hook_of_size(2, LIMIT)).await);
+
+        assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+        assert!(unpolled.await);
+        assert_eq!(*inner.arrived.lock().unwrap(), [Claim(1), Inline(2)]);
+    }
 }

@@ -128,8 +128,8 @@ async fn two_sinks_of_one_route_do_not_wait_for_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_delivery_blocks_for_one_timeout_and_then_cannot_succeed() {
-    for time in [NEVER, SECOND] {
+async fn an_unpolled_delivery_blocks_until_its_response_or_for_one_timeout() {
+    for (time, blocked_seconds) in [(NEVER, 10), (SECOND, 1)] {
         let (old, new) = (with_latency(time), with_latency(SECOND));
         let routes = TenantRoutes::new(table([fifo("main", Destination::Scope("a"), &old)]));
         let [first, second] = [1, 2].map(|number| hook(number, "acme"));
@@ -140,8 +140,13 @@ async fn a_stalled_delivery_blocks_for_one_timeout_and_then_cannot_succeed() {
             table([fifo("main", Destination::Scope("a"), &new)]),
         );
         routes.deliver(&second).await.unwrap();
-        assert_eq!(arrivals(&new), [(2, 10)]);
-        assert!(stalled.await.unwrap_err().is_retryable());
+        assert_eq!(arrivals(&new), [(2, blocked_seconds)]);
+
+        // An abandoned delivery must not succeed, because it would be out of order.
+        match stalled.await {
+            Ok(_) => assert_eq!(time, SECOND),
+            Err(error) => assert!(time == NEVER && error.is_retryable()),
+        }
     }
 }
 

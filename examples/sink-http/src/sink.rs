@@ -68,6 +68,8 @@ impl Publish for HttpPublisher {
     /// Headers and body.
     type Record = (HeaderMap, Bytes);
 
+    const MAY_READ_TASK_LOCALS: bool = false;
+
     fn new(
         options: HttpOptions,
         services: &HostServices,

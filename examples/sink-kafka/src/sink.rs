@@ -47,6 +47,7 @@ impl Publish for KafkaPublisher {
 
     const SUPPORTS_RAW: bool = true;
     const HAS_FIXED_ATTRIBUTES: bool = true;
+    const MAY_READ_TASK_LOCALS: bool = false;
 
     fn new(
         mut options: SinkOptions,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::contention::contended;
+use crate::contention::{Demand, Observer, contended, current_observer};
 use crate::departure::Departure;
 
 type Lines = HashMap<Option<String>, VecDeque<Arc<Waiter>>>;
@@ -24,6 +24,8 @@ struct Waiter {
     deadline: Instant,
     is_next: Notify,
     departure: Option<Departure>,
+    observer: Option<Observer>,
+    demand: Demand,
 }
 
 /// One delivery's place in the line of its key. Dropping the turn leaves the line.
@@ -45,10 +47,25 @@ impl Turns {
             deadline,
             is_next,
             departure,
+            observer: current_observer(),
+            demand: Demand::default(),
         });
+        waiter.demand.hold();
+
         let mut lines = self.lines();
         let line = lines.entry(key.clone()).or_default();
+        // A watchdog sees only the waits of its own sends.
+        if line
+            .back()
+            .is_some_and(|last| last.observer != waiter.observer)
+        {
+            let earlier = line.iter().rev().map(|it| &it.demand);
+            earlier
+                .take_while(|it| !it.is_raised())
+                .for_each(Demand::raise);
+        }
         line.push_back(Arc::clone(&waiter));
+
         Turn {
             turns: self,
             key,

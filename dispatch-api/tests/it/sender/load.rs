@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dispatch_api::plugin::Ordering;
-use dispatch_api::{Outcome, Sender, Sink};
+use dispatch_api::{Outcome, Outgoing, Sender, Sink};
 use futures_util::future::try_join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -90,4 +90,24 @@ async fn many_groups_take_turns_in_nearly_full_batches_although_requests_fail() 
     queue.assert_ordered();
     let requests = queue.log().requests;
     assert!(requests <= 640, "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_messages_do_not_starve_a_large_one() {
+    let sink = Queue::healthy().sink_with(Ordering::None, |it| it.queue_max_bytes = 1_000);
+    let sender = Sender::from(sink).timeout(3 * SECOND);
+
+    let mut sends = JoinSet::new();
+    for number in 0..200 {
+        let (tenant, bytes) = if number == 10 {
+            ("acme", 990)
+        } else {
+            ("globex", 20)
+        };
+        sends.spawn(sender.send(Outgoing::text("x".repeat(bytes)).tenant(tenant)));
+        sleep(ROUND_TRIP / 4).await;
+    }
+    for result in sends.join_all().await {
+        result.unwrap();
+    }
 }

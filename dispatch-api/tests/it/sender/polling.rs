@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dispatch_api::plugin::Ordering;
-use dispatch_api::routes::TenantRoutes;
+use dispatch_api::routes::{RouteChange, TenantRoutes};
 use dispatch_api::{Outgoing, Sender, Sink};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, FuturesUnordered};
@@ -220,10 +220,63 @@ async fn a_slow_reader_delays_neither_its_own_sends_nor_others() {
         read(Sender::from(sink).timeout(10 * SECOND), SECOND).await;
     }
 
-    let sender = Sender::from(fifo());
-    let other = timeout(12 * ROUND_TRIP, sender.send(plain(100)));
-    let ((), other) = tokio::join!(read(sender, SECOND / 40), other);
-    other.unwrap().unwrap();
+    for (sink, round_trips) in [(fifo(), 12), (intercepted(fifo(), || ()), 14)] {
+        let sender = Sender::from(sink);
+        let other = timeout(round_trips * ROUND_TRIP, sender.send(plain(100)));
+        let ((), other) = tokio::join!(read(sender, SECOND / 40), other);
+        other.unwrap().unwrap();
+    }
+}
+
+/// An operation that waits for a sender's sends, and is not one of them.
+#[derive(Clone, Copy, Debug)]
+enum Waiter {
+    SenderDrain,
+    SinkDrain,
+    Swap,
+    SecondSender,
+}
+
+#[tokio::test(start_paused = true)]
+async fn drains_swaps_and_other_senders_do_not_wait_for_unpolled_sends() {
+    use Waiter::*;
+
+    let mut stalled = Vec::new();
+    for waiter in [SenderDrain, SinkDrain, Swap, SecondSender] {
+        for is_intercepted in [false, true] {
+            let queue = Queue::healthy();
+            let fifo = || match is_intercepted {
+                true => intercepted(queue.sink(Ordering::PerKey), || ()),
+                false => queue.sink(Ordering::PerKey),
+            };
+            let (sink, next) = (fifo(), table([named("main", fifo())]));
+            let routes = table([named("main", Arc::clone(&sink))]);
+            let routes = Arc::new(TenantRoutes::new(routes));
+            let [sender, second] =
+                [(); 2].map(|()| Sender::for_routes(Arc::clone(&routes), "github"));
+
+            let mut unpolled = try_join_all((0..20).map(|number| sender.send(plain(number))));
+            assert!((&mut unpolled).now_or_never().is_none());
+            sleep(SECOND).await;
+
+            let deadline = Instant::now() + SECOND / 2;
+            let has_finished = match waiter {
+                SenderDrain => sender.drain(deadline).await.is_complete(),
+                SinkDrain => sink.drain(deadline).await.is_complete(),
+                Swap => routes.swap(next, deadline).await.total().is_complete(),
+                SecondSender => {
+                    drop(routes.apply(&RouteChange::set(next)));
+                    second.timeout(SECOND / 2).send(plain(20)).await.is_ok()
+                }
+            };
+            if !has_finished {
+                stalled.push((waiter, is_intercepted));
+            }
+            unpolled.await.unwrap();
+            queue.assert_ordered();
+        }
+    }
+    assert!(stalled.is_empty(), "{stalled:?}");
 }
 
 #[tokio::test(start_paused = true)]

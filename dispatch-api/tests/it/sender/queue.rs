@@ -117,7 +117,7 @@ impl Sink for QueueSink {
             number: hook.received_at().unsigned_abs(),
             group: group.to_owned(),
         };
-        let mut entry = BatchEntry::new(hook.tenant_id().unwrap(), 1, message);
+        let mut entry = BatchEntry::new(hook.tenant_id().unwrap(), hook.body().len(), message);
         if self.ordering == Ordering::PerKey {
             entry = entry.with_ordering_key(group);
         }

@@ -11,22 +11,26 @@
 //! If its sinks read no task-locals, a send gets its stand-in as soon as it is blocked or overdue.
 //! Any other send *needs its caller*, and is taken from it only as a last resort:
 //!
-//! 1. If one send is overdue and another is blocked, all are *probed*, by waking their callers.
+//! 1. If one send is overdue and another is blocked, all are *probed*, by waking their callers. The
+//!    same happens if an overdue send is *in demand*: a drain or another sender waits for it.
 //! 2. A send whose caller does not poll it after the probe is *neglected*.
 //! 3. If a blocked send responds to this probe and a second one, or if sends are running out of
-//!    time, each neglected send gets a stand-in until its caller polls it again.
+//!    time, each neglected send gets a stand-in until its caller polls it again. Otherwise only
+//!    those in demand do.
 //!
 //! No task can run on a runtime that is idle or has shut down. The sends of such a runtime are
 //! *evicted* instead: they are cancelled, and start again when their callers return.
 
 mod watcher;
 
+use std::fmt;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use foldhash::HashMap;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, Id};
 use tokio::task::{self, AbortHandle};
@@ -34,13 +38,10 @@ use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use self::watcher::{Watcher, find};
-use super::lock;
-use crate::batch::Answer;
-use crate::contention::is_blocked;
-use crate::departure::TimeLimit;
+use crate::contention::{Contention, Observer};
 
 #[derive(Default)]
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     next_number: AtomicU64,
     /// A job's lock is taken first. No send is polled, woken or dropped under this lock.
     state: Mutex<State>,
@@ -66,7 +67,8 @@ struct Runtime {
 struct Watched {
     job: Arc<Job>,
     span: Span,
-    time: TimeLimit,
+    began: Instant,
+    kind: Kind,
     /// The runtime on which the send was last polled.
     runtime: Id,
     /// The waker of the caller or the stand-in, until it is used.
@@ -78,6 +80,14 @@ struct Watched {
     stand_in: Option<StandIn>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    /// A sender's send, which can start again after an eviction.
+    Send { deadline: Instant },
+    /// A single attempt, which is never evicted. Its sinks' timeouts limit how long others wait.
+    Attempt,
+}
+
 struct StandIn {
     task: AbortHandle,
     /// The caller's waker, unless the caller has yet to respond to an earlier wakeup.
@@ -85,18 +95,18 @@ struct StandIn {
 }
 
 /// A send's future, which its caller and its stand-in share. It is also that future's waker.
-pub(super) struct Job {
+pub(crate) struct Job {
     number: u64,
     watchdog: Arc<Watchdog>,
     stage: Mutex<Stage>,
-    is_blocked: AtomicBool,
+    /// Empty during a poll. No other lock is taken under this one.
+    contention: Mutex<Contention>,
     needs_caller: AtomicBool,
 }
 
 enum Stage {
-    Running(BoxFuture<'static, Answer>),
-    /// The result, or `None` if the send was cancelled.
-    Ended(Option<Answer>),
+    Running(BoxFuture<'static, ()>),
+    Ended,
 }
 
 #[derive(Clone, Copy)]
@@ -106,39 +116,54 @@ enum Poller {
 }
 
 impl Watchdog {
-    /// Runs a send. Returns `None` if the send was evicted.
-    pub(super) async fn run<F: Future<Output = Answer> + Send + 'static>(
+    /// Runs a single attempt, which needs its caller.
+    pub(crate) async fn run_once<T: Send + 'static>(
         self: &Arc<Self>,
-        time: TimeLimit,
+        attempt: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let result = self.run(Instant::now(), Kind::Attempt, |_| attempt).await;
+        result.expect("an attempt is never evicted")
+    }
+
+    /// Runs a send. Returns `None` if the send was evicted.
+    pub(crate) async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        self: &Arc<Self>,
+        began: Instant,
+        kind: Kind,
         send: impl FnOnce(Arc<Job>) -> F,
-    ) -> Option<Answer> {
+    ) -> Option<T> {
         let job = Arc::new(Job {
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
             watchdog: Arc::clone(self),
-            stage: Mutex::new(Stage::Ended(None)),
+            stage: Mutex::new(Stage::Ended),
             needs_caller: AtomicBool::new(true),
-            is_blocked: AtomicBool::new(false),
+            contention: Mutex::default(),
         });
-        *lock(&job.stage) = Stage::Running(Box::pin(send(Arc::clone(&job))));
-        self.add(&job, time);
+
+        let result = Arc::new(Mutex::new(None));
+        let slot = Arc::clone(&result);
+        let store = move |output| *lock(&slot) = Some(output);
+        *lock(&job.stage) = Stage::Running(send(Arc::clone(&job)).map(store).boxed());
+        self.add(&job, began, kind);
         let _cancel = CancelOnDrop(&job);
 
         poll_fn(|cx| {
             let mut stage = lock(&job.stage);
             job.advance(&mut stage, Poller::Caller, cx.waker());
-            match &mut *stage {
+            match *stage {
                 Stage::Running(_) => Poll::Pending,
-                Stage::Ended(answer) => Poll::Ready(answer.take()),
+                Stage::Ended => Poll::Ready(lock(&result).take()),
             }
         })
         .await
     }
 
-    fn add(&self, job: &Arc<Job>, time: TimeLimit) {
+    fn add(&self, job: &Arc<Job>, began: Instant, kind: Kind) {
         let watched = Watched {
             job: Arc::clone(job),
             span: Span::current(),
-            time,
+            began,
+            kind,
             runtime: Handle::current().id(),
             waker: None,
             is_woken: true,
@@ -186,10 +211,16 @@ impl Watchdog {
     }
 }
 
+impl fmt::Debug for Watchdog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watchdog").finish_non_exhaustive()
+    }
+}
+
 impl Job {
     /// Records whether the next attempt needs its caller. If a swap has just made it so, this
     /// method returns in the caller's task.
-    pub(super) async fn set_needs_caller(&self, needs_caller: bool) {
+    pub(crate) async fn set_needs_caller(&self, needs_caller: bool) {
         if self.needs_caller.swap(needs_caller, Ordering::Relaxed) || !needs_caller {
             return;
         }
@@ -214,13 +245,14 @@ impl Job {
             && self.watchdog.record_poll(self.number, poller, waker)
         {
             let waker = Waker::from(Arc::clone(self));
-            let mut polled = Poll::Pending;
-            let poll = || polled = send.as_mut().poll(&mut Context::from_waker(&waker));
-            let is_blocked = is_blocked(poll);
-            self.is_blocked.store(is_blocked, Ordering::Relaxed);
+            let poll = || send.as_mut().poll(&mut Context::from_waker(&waker));
+            let mut contention = std::mem::take(&mut *lock(&self.contention));
+            let polled = contention.observe(Observer(Arc::as_ptr(&self.watchdog).addr()), poll);
+            let is_blocked = contention.is_blocked;
+            *lock(&self.contention) = contention;
 
-            if let Poll::Ready(answer) = polled {
-                self.end(stage, Some(answer));
+            if polled.is_ready() {
+                self.end(stage);
             } else if is_blocked && !self.needs_caller() {
                 self.update(|send| send.start_stand_in(&Handle::current()));
             }
@@ -228,13 +260,13 @@ impl Job {
     }
 
     /// Drops the send's future, which releases everything that it holds, and ends its stand-in.
-    fn end(&self, stage: &mut Stage, answer: Option<Answer>) {
+    fn end(&self, stage: &mut Stage) {
         if matches!(stage, Stage::Running(_)) {
             let mut state = lock(&self.watchdog.state);
             let watched = state.sends.remove(&self.number);
             state.is_urgent |= watched.as_ref().is_some_and(Watched::blocks_its_caller);
             drop(state);
-            *stage = Stage::Ended(answer);
+            *stage = Stage::Ended;
         }
     }
 }
@@ -256,7 +288,7 @@ struct CancelOnDrop<'a>(&'a Job);
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.end(&mut lock(&self.0.stage), None);
+        self.0.end(&mut lock(&self.0.stage));
     }
 }
 
@@ -294,10 +326,26 @@ impl Watched {
 
     fn blocks_its_caller(&self) -> bool {
         let is_awaited = self.stand_in.as_ref().is_none_or(|it| it.caller.is_some());
-        is_awaited && self.job.is_blocked.load(Ordering::Relaxed)
+        is_awaited && lock(&self.job.contention).is_blocked
+    }
+
+    fn is_in_demand(&self) -> bool {
+        lock(&self.job.contention).is_in_demand()
+    }
+
+    fn is_running_out_of_time(&self, now: Instant) -> bool {
+        matches!(self.kind, Kind::Send { deadline } if now - self.began > (deadline - self.began) / 4)
+    }
+
+    fn has_responded(&self, probed_at: Instant) -> bool {
+        self.began <= probed_at && !self.has_ignored(probed_at)
     }
 
     fn has_ignored(&self, probed_at: Instant) -> bool {
         self.unpolled_since.is_some_and(|since| since <= probed_at)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

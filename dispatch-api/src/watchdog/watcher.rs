@@ -6,9 +6,7 @@ use std::time::Duration;
 use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, sleep};
 
-use super::{Job, Runtime, State, Watchdog, Watched};
-use crate::departure::TimeLimit;
-use crate::sender::lock;
+use super::{Job, Kind, Runtime, State, Watchdog, Watched, lock};
 
 /// A neglected send blocks others for five or six ticks. With a shorter tick, a caller that is
 /// merely busy would be mistaken for one that has stopped polling.
@@ -68,7 +66,7 @@ impl Watcher {
         }
 
         let now = Instant::now();
-        let (mut has_overdue, mut has_blocked) = (false, false);
+        let (mut has_overdue, mut has_waiter) = (false, false);
         for send in state.sends.values_mut() {
             state.is_quiet &= send.waker.is_some();
             let runtime = running(&state.runtimes, send.runtime, now);
@@ -79,18 +77,18 @@ impl Watcher {
             };
 
             if !is_overdue {
-                has_blocked = has_blocked || send.blocks_its_caller();
+                has_waiter = has_waiter || send.blocks_its_caller();
             } else if let Some(runtime) = runtime.filter(|_| !send.job.needs_caller()) {
                 send.start_stand_in(runtime);
             } else {
-                let TimeLimit { began, deadline } = send.time;
-                state.is_urgent |= runtime.is_some() && now - began > (deadline - began) / 4;
+                state.is_urgent |= runtime.is_some() && send.is_running_out_of_time(now);
+                has_waiter = has_waiter || send.is_in_demand();
                 has_overdue = true;
             }
         }
 
         state.is_urgent &= has_overdue;
-        state.is_urgent || (has_overdue && has_blocked)
+        state.is_urgent || (has_overdue && has_waiter)
     }
 
     /// Wakes all callers, and waits for their responses. Returns the time of the probe if any send
@@ -107,25 +105,24 @@ impl Watcher {
         wakers.sort_unstable_by_key(|(number, _)| *number);
         wakers.into_iter().for_each(|(_, waker)| waker.wake());
 
-        // A caller with many sends needs time to poll them all.
+        // A caller with many sends needs time to poll them all. A send that ends does not count as
+        // a response, or a slow reader of results would prolong the probe.
         let mut previous = None;
         for _ in 0..MAX_PROBE_TICKS {
-            if !self.tick().await {
+            if !self.tick().await || self.count(|it| it.has_ignored(now)) == 0 {
                 return None;
             }
-            match self.count_neglected(now) {
-                0 => return None,
-                neglected if previous.replace(neglected) == Some(neglected) => break,
-                _ => {}
+            let responses = self.count(|it| it.has_responded(now));
+            if previous.replace(responses) >= Some(responses) {
+                break;
             }
         }
         Some(now)
     }
 
-    fn count_neglected(&self, probed_at: Instant) -> usize {
+    fn count(&self, is_counted: impl Fn(&Watched) -> bool) -> usize {
         let state = lock(&self.watchdog.state);
-        let sends = state.sends.values();
-        sends.filter(|send| send.has_ignored(probed_at)).count()
+        state.sends.values().filter(|it| is_counted(it)).count()
     }
 
     /// Takes over the neglected sends, if they are in the way of another.
@@ -136,16 +133,16 @@ impl Watcher {
             sends, runtimes, ..
         } = &mut *state;
         let is_waiting = |it: &Watched| {
-            it.time.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
+            it.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
         };
-        if !is_urgent && !sends.values().any(is_waiting) {
-            return;
-        }
+        let takes_all = is_urgent || sends.values().any(is_waiting);
+        let is_taken = |it: &Watched| it.has_ignored(probed_at) && (takes_all || it.is_in_demand());
 
         let (now, mut stranded) = (Instant::now(), Vec::new());
-        for send in sends.values_mut().filter(|it| it.has_ignored(probed_at)) {
+        for send in sends.values_mut().filter(|it| is_taken(it)) {
             match running(runtimes, send.runtime, now) {
                 Some(runtime) => send.start_stand_in(runtime),
+                None if send.kind == Kind::Attempt => {}
                 None => stranded.push(Arc::clone(&send.job)),
             }
         }
@@ -167,7 +164,7 @@ impl Watcher {
         let send = state.sends.get(&job.number);
         if send.is_some_and(|send| send.has_ignored(probed_at)) {
             drop(state);
-            job.end(&mut stage, None);
+            job.end(&mut stage);
         }
     }
 }
