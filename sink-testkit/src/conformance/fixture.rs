@@ -1,4 +1,32 @@
 //! The traits that a plugin author implements to run the conformance suite.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Mode | One configuration of a plugin, such as a sink for FIFO queues. |
+//! | Profile | The declaration of a mode's capabilities, timing and injectable faults. |
+//! | Capability | A feature of the plugin or its fixture that a case can require. |
+//! | Case | The test of one rule. It runs in each mode to which it applies. |
+//! | Adapter | The suite's entry point to a plugin. It lists the profiles and creates fixtures. |
+//! | Fixture | One case's access to the broker, which bypasses the plugin. |
+//! | Destination | A queue, topic or endpoint that the fixture creates for the case. |
+//! | Fault | A failure that the fixture injects into a request, such as a lost response. |
+//!
+//! # Example
+//!
+//! The case `one_request_of_a_key_at_a_time` uses its fixture as follows:
+//!
+//! 1. The runner checks that the profile declares the capabilities and faults that the case
+//!    requires. It then starts a runtime and calls `Adapter::fixture`.
+//! 2. The case gets a destination from `Fixture::create`, and builds the plugin's sink from
+//!    `Fixture::options` and `Fixture::services`.
+//! 3. It uses `Fixture::faults` to hold the first response, and delivers two batches of one key.
+//!    The fixture must have seen only one request while that response is held.
+//! 4. It releases the response, and checks the order of the messages in `Fixture::stored`.
+//!
+//! A second request in step 3 is a failure of the plugin. An error from `create` or `stored` is a
+//! failure of the fixture, and is reported with the prefix `kit:`.
 
 use std::error::Error;
 use std::fmt;

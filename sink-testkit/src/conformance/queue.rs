@@ -337,6 +337,7 @@ impl<'c> Queue<'c> {
         self.context.put_hooks(&self.destination, count).await
     }
 
+    /// Injects a fault into the next request of this operation.
     pub(super) fn play(&self, operation: Operation, fault: Fault) -> Checked {
         let rule = Rule::new(operation, fault);
         self.context.add_fault(&self.destination, rule)

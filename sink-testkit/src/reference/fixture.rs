@@ -1,4 +1,15 @@
 //! The fixture of the reference plugin.
+//!
+//! `conformance/fixture.rs` defines the suite's terms. This fixture adds three:
+//!
+//! - The *world* holds one case's two in-memory brokers, its mode and its seam.
+//! - The *seam* is a mutant's defect. The correct plugin has none.
+//! - A *wire* carries requests to a broker, in place of a network connection.
+//!
+//! For example, `create("hooks")` adds a queue to the first broker, and `options` names that queue.
+//! JSON options cannot hold an in-memory broker, so the plugin finds the world in the pool of
+//! `services`. The sink then sends through a wire, which a mutant may corrupt. `stored` reads the
+//! broker directly, so a mutant cannot alter the result of that read.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,11 @@
 //! Cases that check that deliveries with the same key arrive in order.
+//!
+//! A `Producer` (named `sink` below) is a sink with its destination and its *call context*. There
+//! are four call contexts: batched or direct, each with or without a claim check. They are distinct
+//! from `context`, which holds the fixture and profile of the running case.
+//!
+//! Each `Sequence` gets its own ordering key by using a new tenant. Keys may interleave: for keys
+//! `a` and `b`, the arrival order `a0 b0 b1 a1` passes, and `a1 b0 b1 a0` fails.
 
 use std::pin::pin;
 
@@ -69,6 +76,7 @@ impl<'p> Sequence<'p> {
     }
 }
 
+/// Waits for all envelopes, and checks that the destination stores each sequence in its order.
 async fn arrived_in_order(sink: &Producer<'_>, keys: &[Sequence<'_>]) -> Checked {
     let count = keys.iter().map(|key| key.envelopes.len()).sum();
     let stored = sink.wait_for(count).await?;
@@ -96,6 +104,7 @@ async fn keeps_order(
     deliver: impl AsyncFn(&Producer<'_>, &[Envelope]) -> Checked,
 ) -> Checked {
     let sink = context.producer().await?;
+    // The four producers share one destination, so `sink` can read back all their messages.
     let sinks = sink.contexts()?;
     let keys = sinks
         .each_ref()
@@ -137,6 +146,7 @@ async fn direct_messages_of_a_key_keep_their_order(context: &Context<'_>) -> Che
             true => context.first_attempt(),
             false => DeliveryContext::direct(),
         };
+        // Every fourth delivery takes the other path, so each key mixes direct and batched calls.
         let deliveries = envelopes
             .iter()
             .zip([&other, &own, &own, &own].into_iter().cycle());
@@ -151,6 +161,7 @@ async fn one_request_of_a_key_at_a_time(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let hold = Hold::new();
     sink.play(Fault::HoldReply(hold.gate()))?;
+    // `full` is the number of messages in a full batch (at most 20), so this is two batches.
     let keys = [Sequence::new(context, &sink, 2 * full(context))];
     let mut all = pin!(sink.deliver_all(&keys[0].envelopes));
     context.arrivals(&hold, 1, &mut all).await?;

@@ -1,4 +1,13 @@
 //! Cases for receives that fail.
+//!
+//! Each case stores one message, injects faults into the source's receive requests, and checks the
+//! results. It then clears the faults, and checks that the message still arrives.
+//!
+//! To *play* a fault is to inject it. `Case::plays` lists the faults that a case requires,
+//! `Profile::plays` reports whether the fixture supports one, and `Queue::play` injects one.
+//!
+//! A *row* is an entry in the profile's error table: a broker error, and the class that the plugin
+//! must assign to it. `Fault::Row` responds to a request with that error.
 
 use std::slice;
 
@@ -33,6 +42,7 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> Checked {
+    // Each fault gets a destination called `name`, and affects `times` consecutive requests.
     for (name, kind, fault, times) in [
         ("lost", FaultKind::LoseRequest, Fault::LoseRequest, 1),
         ("unanswered", FaultKind::LoseReply, Fault::LoseReply, 1),
@@ -109,6 +119,8 @@ async fn receive_with_a_wrong_digest_is_not_delivered(context: &Context<'_>) -> 
         Err(error) => check_eq("the class", &ErrorClass::Transient, &error.class())?,
     }
     context.faults()?.clear();
+    // The broker must still hold the message. It redelivers the message when the lease expires or,
+    // if it has no leases, when `again` reopens the subscription.
     queue.left(1).await?;
     let queue = queue.again().await?;
     let delivery = queue.next_is(&ids[0]).await?;

@@ -1,4 +1,8 @@
 //! The reference source with a mutant's defect.
+//!
+//! The source, its subscriptions and their deliveries each have a wrapper. A wrapper forwards every
+//! call to the correct `inner` value, unless the mutant's `Seam` (its injection point) applies to
+//! that call. The parent module has a worked example.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,11 +63,16 @@ impl fmt::Debug for BrokenSource {
 struct BrokenSubscription {
     inner: Arc<dyn Subscription>,
     seam: Seam,
+    /// The runtime that opened the subscription.
     opened_on: Handle,
+    /// The number of deliveries of each message id, counted only for `Seam::Received`.
     handed_out: Mutex<BTreeMap<String, u32>>,
 }
 
 impl BrokenSubscription {
+    /// Receives in a task on the runtime that opened the subscription. The task outlives a
+    /// cancelled caller, and then settles its deliveries with `if_cancelled` or, with `None`, holds
+    /// them forever.
     async fn receive_in_task(
         &self,
         max: NonZeroUsize,
@@ -72,6 +81,7 @@ impl BrokenSubscription {
         let inner = Arc::clone(&self.inner);
         let (sender, receiver) = oneshot::channel();
         self.opened_on.spawn(async move {
+            // `Err(Ok(_))` means that the receive succeeded after its caller was cancelled.
             if let Err(Ok(deliveries)) = sender.send(inner.receive(max).await) {
                 for delivery in deliveries {
                     match if_cancelled {
@@ -130,6 +140,7 @@ impl Subscription for BrokenSubscription {
         let Seam::Closing(settlement) = self.seam else {
             return self.inner.close().await;
         };
+        // The defect is that neither path below closes `inner`.
         let Some(settlement) = settlement else {
             return;
         };
@@ -162,8 +173,11 @@ impl Delivery for BrokenDelivery {
     async fn settle(mut self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
         let inner = self.inner.take().expect("it is settled once");
         match self.seam {
+            // The broker gets the wrong settlement.
             Seam::Settle(change) => inner.settle(change(settlement, &self.received)).await,
+            // The broker gets the right settlement, but the caller gets the wrong result.
             Seam::Settled(change) => change(settlement, inner.settle(settlement).await),
+            // If the seam returns a delay, the caller gets `Ok` before the broker gets the request.
             Seam::Early(after) => match after(settlement) {
                 None => inner.settle(settlement).await,
                 Some(pause) => {
@@ -189,6 +203,7 @@ impl Drop for BrokenDelivery {
                 match settlement {
                     Some(settlement) => drop(inner.settle(settlement).await),
                     None => {
+                        // Keep the correct delivery alive, so that its lease is still extended.
                         std::future::pending::<()>().await;
                         drop(inner);
                     }
