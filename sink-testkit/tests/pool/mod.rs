@@ -1,4 +1,13 @@
 //! A sink on an ordinary connection pool, and the bugs that transport faults must expose in it.
+//!
+//! A *transport fault* is a disruption of a TCP connection by the suite's proxy. A *mutant* is the
+//! pool with one `Bug` enabled, the case that must detect the bug, and the expected failure text.
+//! The *lazy* pool detects a closed connection only when a delivery uses it.
+//!
+//! For example, `mutant(Bug::EofIsSuccess, REQUEST, "lost")` treats the end of the stream as a
+//! successful response. The case `REQUEST` closes a connection during a request, so the sink
+//! returns `Ok` for a message that the server never stored. The case must report that message as
+//! `lost`.
 
 mod fixture;
 mod sink;
