@@ -63,6 +63,7 @@ impl ObjectClaimCheck {
         };
         let parsed = url::Url::parse(url).map_err(|_| expected())?;
         let (scheme, prefix) = ObjectStoreScheme::parse(&parsed).map_err(|_| expected())?;
+
         let objects: Box<dyn ObjectStore> = match scheme {
             ObjectStoreScheme::Local => Box::new(LocalFileSystem::new().with_fsync(true)),
             #[cfg(feature = "cloud")]
@@ -76,6 +77,7 @@ impl ObjectClaimCheck {
                 );
             }
         };
+
         Ok(Self {
             objects,
             prefix,
@@ -118,12 +120,14 @@ impl ObjectClaimCheck {
         if ClaimRef::new(tenant, ClaimId::new(0, 0, 0)).is_err() {
             return Ok(());
         }
+
         let listed = self.objects.list(Some(&self.object_path(tenant)));
         let last = last_claim_id(until);
         let is_covered =
             move |path: &Path| ready(until == i64::MAX || path.filename() <= Some(last.as_str()));
         let paths = listed.map_ok(|object| object.location);
         let paths = paths.try_filter(is_covered).boxed();
+
         let mut deleted = self.objects.delete_stream(paths);
         while let Some(result) = deleted.next().await {
             match result {
@@ -222,6 +226,7 @@ impl ClaimCheck for ObjectClaimCheck {
             )
             .with_source(error)
         })?;
+
         let stored = timeout(TIMEOUT, self.store(&claim, envelope)).await;
         stored
             .unwrap_or_else(|elapsed| Err(elapsed.into()))

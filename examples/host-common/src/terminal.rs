@@ -100,6 +100,7 @@ pub fn log_errors(format: LogFormat) {
 
 fn log_with_default(format: LogFormat, default: Targets) {
     let _ = FORMAT.set(format);
+
     let filter = std::env::var("RUST_LOG")
         .ok()
         .and_then(|spec| spec.parse::<Targets>().ok())
@@ -111,6 +112,7 @@ fn log_with_default(format: LogFormat, default: Targets) {
         LogFormat::Text if io::stderr().is_terminal() => lines.boxed(),
         LogFormat::Text => lines.with_ansi(false).boxed(),
     };
+
     // A second call fails harmlessly, and leaves the first subscriber installed.
     let _ = tracing_subscriber::registry()
         .with(layer)

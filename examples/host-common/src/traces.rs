@@ -42,6 +42,7 @@ fn provider() -> Option<&'static SdkTracerProvider> {
         {
             return None;
         }
+
         let protocols = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
         let name = protocols.into_iter().find(|name| !variable(name).is_empty());
         let protocol = name.map(|name| variable(name).trim().to_ascii_lowercase());
@@ -57,6 +58,7 @@ fn provider() -> Option<&'static SdkTracerProvider> {
                 Protocol::HttpBinary
             }
         };
+
         let otlp = SpanExporter::builder().with_http().with_protocol(protocol);
         if !variable("OTEL_EXPORTER_OTLP_CERTIFICATE").is_empty() {
             tracing::warn!("OTEL_EXPORTER_OTLP_CERTIFICATE is not supported; use SSL_CERT_FILE");
@@ -68,6 +70,7 @@ fn provider() -> Option<&'static SdkTracerProvider> {
             );
             return None;
         };
+
         let exporter = Exporter(otlp, RateLimitedLog::new());
         let provider = SdkTracerProvider::builder().with_batch_exporter(exporter);
         Some(provider.build())

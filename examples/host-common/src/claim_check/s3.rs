@@ -71,19 +71,23 @@ impl Environment {
             is_fips: self.uses_fips(region.as_deref().unwrap_or(DEFAULT_REGION)),
             is_dual_stack: self.is_true("AWS_USE_DUALSTACK_ENDPOINT"),
         };
+
         if !has(&builder, Key::StsEndpoint) {
             builder = builder.with_config(Key::StsEndpoint, endpoints.sts_url());
         }
+
         // A directory bucket has a zonal endpoint, which `object_store` derives.
         let is_zonal = bucket.ends_with("--x-s3") || bucket.ends_with("--xa-s3");
         if is_zonal || has(&builder, Key::Endpoint) || has(&builder, Key::S3Endpoint) {
             return builder;
         }
+
         if region.is_none() {
             tracing::warn!(
                 "AWS_REGION is not set, so the claim check's bucket must be in {DEFAULT_REGION}"
             );
         }
+
         let host = endpoints.s3_host();
         // FIPS endpoints need the bucket in the host name, where a dot would fail TLS verification.
         let is_virtual_hosted = self.is_true("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")

@@ -91,6 +91,7 @@ impl Filler<'_> {
         if !is_shell {
             self.check_braces(text, path)?;
         }
+
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
@@ -108,6 +109,7 @@ impl Filler<'_> {
                 }
             }
         }
+
         filled.push_str(rest);
         Ok(filled)
     }
@@ -134,6 +136,7 @@ impl Filler<'_> {
         {
             return Err(PlaceholderError::MissingBraces(name.to_owned()));
         }
+
         let is_bare = text.strip_prefix('$').is_some_and(is_name);
         let embeds_variable = text.replace("$$", " ").split('$').skip(1).any(|after| {
             let name = after

@@ -38,6 +38,7 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
     if let Some(instance) = instance {
         metrics = metrics.add_global_label("instance", instance);
     }
+
     // Without buckets a histogram would be served as a summary, which cannot be aggregated.
     let metrics = metrics
         .set_buckets(&DURATION_BUCKETS)?
@@ -53,6 +54,7 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
         )?
         .install_recorder()?;
     catalog::describe();
+
     let recorded = metrics.clone();
     tokio::spawn(async move {
         loop {
