@@ -59,6 +59,7 @@ impl SharedClient {
             proxy,
             files,
         } = settings;
+
         let via = proxy.as_ref().map(|proxy| {
             let credentials = proxy.authorization.iter().map(HeaderValue::as_bytes);
             (
@@ -69,12 +70,14 @@ impl SharedClient {
         });
         let tls = files.fingerprint(services);
         let key = format!("{is_https} {allow_private} {connect_timeout:?} {via:?} {tls}");
+
         // Without TLS the system's certificates are not needed, and need not exist.
         let needs_tls = is_https
             || proxy
                 .iter()
                 .any(|it| it.uri.scheme() == Some(&Scheme::HTTPS));
         let tls = needs_tls.then(|| Tls::new(&files, services)).transpose()?;
+
         let Ok(client) = services.pool().get_or_try_create(&key, || {
             let route = Route {
                 allow_private,
@@ -102,6 +105,7 @@ impl SharedClient {
                 .headers_mut()
                 .insert(PROXY_AUTHORIZATION, credentials);
         }
+
         let build = || Ok::<_, Infallible>(Arc::new(self.build_client()));
         let Ok(client) = self.pool.get(build).await;
         match client.request(request).await {

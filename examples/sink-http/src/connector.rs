@@ -53,6 +53,7 @@ impl Route {
                 }
             }
         };
+
         if is_https {
             io = encrypt(io, endpoint, &self.tls()?.to_endpoint).await?;
         }

@@ -27,6 +27,7 @@ pub(crate) fn rejected(
         None if status == 407 => "HTTP 407 from a proxy: check the credentials in proxy".to_owned(),
         None => format!("HTTP {status} from {origin}"),
     };
+
     let config = |code, advice| SinkError::config(code, format!("{text}: {advice}"));
     let error = match status {
         _ if final_statuses.contains(&status) => SinkError::permanent("HookRefused", text),

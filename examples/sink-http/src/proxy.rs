@@ -55,6 +55,7 @@ impl Proxy {
         if !matches!(url.scheme(), "http" | "https") || url.path() != "/" || url.query().is_some() {
             return Err(EXPECTED);
         }
+
         let origin = url.origin().ascii_serialization();
         let is_trusted = services
             .restrictions()
@@ -65,6 +66,7 @@ impl Proxy {
                 "expected a public address, or a proxy that the host's configuration allows",
             );
         }
+
         Ok(Self {
             uri: origin.parse().map_err(|_| EXPECTED)?,
             authorization: basic_credentials(&url),
@@ -85,6 +87,7 @@ impl Proxy {
             request = request.header(PROXY_AUTHORIZATION, authorization);
         }
         let request = request.body(Empty::<Bytes>::new())?;
+
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let exchange = async move {
@@ -127,6 +130,7 @@ impl IgnoredVariables {
             .https(variable("HTTPS_PROXY"))
             .no(variable("NO_PROXY"));
         matcher.build().intercept(endpoint)?;
+
         let Ok(warned) = services.pool().get_or_try_create("", || {
             tracing::warn!(
                 "HTTP sinks ignore HTTP_PROXY, HTTPS_PROXY and ALL_PROXY, and connect directly: \

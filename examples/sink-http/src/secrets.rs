@@ -49,6 +49,7 @@ pub(crate) fn known_to_endpoint(options: &HttpOptions, url: &Url) -> Vec<String>
     );
     secrets.extend(url.query().map(str::to_owned));
     secrets.extend(url.query_pairs().map(|(_, value)| value.into_owned()));
+
     for (name, value) in &options.headers {
         if PUBLIC_HEADERS
             .iter()
@@ -70,5 +71,6 @@ pub(crate) fn known_to_endpoint(options: &HttpOptions, url: &Url) -> Vec<String>
             }
         }
     }
+
     secrets
 }

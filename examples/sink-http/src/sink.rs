@@ -81,6 +81,7 @@ impl Publish for HttpPublisher {
         let headers = HeaderMap::try_from(&options.headers);
         let headers = headers.map_err(|_| "expected valid HTTP header names and values");
         let headers = problems.ok_at("headers", headers).unwrap_or_default();
+
         let may_be_private = services
             .restrictions()
             .is_none_or(|it| it.allows_private_addresses());
@@ -97,6 +98,7 @@ impl Publish for HttpPublisher {
             )
         });
         let files = TlsFiles::read(&options, &mut problems);
+
         let Some(url) = problems.ok_at("url", options.endpoint()) else {
             return Err(problems);
         };
@@ -114,6 +116,7 @@ impl Publish for HttpPublisher {
                  set allow_private = true"
             );
         }
+
         let is_direct = options.proxy.is_none();
         let ignored_variables = is_direct.then(|| IgnoredVariables::warn(&uri, services));
         let settings = ClientSettings {
@@ -140,6 +143,7 @@ impl Publish for HttpPublisher {
                 return Err(problems);
             }
         };
+
         let endpoint = redacted(&url);
         problems.into_result(Self {
             secrets: known_to_endpoint(&options, &url),
@@ -214,6 +218,7 @@ impl Publish for HttpPublisher {
                 "an HTTP sink cannot send a claim-check reference",
             ));
         };
+
         let received_at = message.received_at.to_string();
         let verification = message.verification.as_ref();
         let flagged = verification.filter(|it| it.flagged).map(|_| "true");
@@ -221,6 +226,7 @@ impl Publish for HttpPublisher {
         let timestamp = (self.services.unix_ms() / 1_000).to_string();
         let signatures = self.signatures(&id, &timestamp, body);
         let is_signed = !signatures.is_empty();
+
         // Omit a long or non-ASCII event type, because an endpoint may reject the request for it.
         let event_type = message.event_type.as_deref();
         let event_type = event_type.filter(|it| it.len() <= MAX_EVENT_TYPE_BYTES && it.is_ascii());
@@ -243,12 +249,14 @@ impl Publish for HttpPublisher {
             ("webhook-timestamp", is_signed.then_some(&timestamp)),
             ("webhook-signature", is_signed.then_some(&signatures)),
         ];
+
         // Omit the sender's `tracestate` if this attempt's trace context replaces the sender's.
         let forwarded = message
             .headers
             .iter()
             .filter(|(name, _)| name != "tracestate" || message.traceparent.is_none());
         let forwarded = forwarded.map(|(name, value)| (&**name, Some(&**value)));
+
         let mut headers = HeaderMap::new();
         // Reserve room for all headers, including those that the sink and the client add.
         let attributes = message.own_attributes();
@@ -256,6 +264,8 @@ impl Publish for HttpPublisher {
         let reserved = headers.try_reserve(count + 32);
         let text = "the hook has too many headers for an HTTP request";
         reserved.map_err(|_| SinkError::permanent("TooManyHeaders", text))?;
+
+        // The sink's own headers come last, so that they replace forwarded ones of the same name.
         for (name, value) in forwarded.chain(own) {
             let value = value.map(|value| HeaderValue::from_bytes(value.as_bytes()));
             // A header whose name or value is invalid in HTTP is omitted.
@@ -263,6 +273,7 @@ impl Publish for HttpPublisher {
                 headers.insert(name, value);
             }
         }
+
         // Names that differ only in case become one header with several values.
         let mut added = HeaderMap::new();
         for (name, value) in attributes {
@@ -271,6 +282,7 @@ impl Publish for HttpPublisher {
             }
         }
         headers.extend(added);
+
         for (name, default) in DEFAULT_HEADERS {
             if headers.get(&name).is_none_or(HeaderValue::is_empty) {
                 headers.insert(name, HeaderValue::from_static(default));
@@ -290,10 +302,12 @@ impl Publish for HttpPublisher {
         headers
             .entry(ACCEPT)
             .or_insert(HeaderValue::from_static("*/*"));
+
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = headers;
+
         let sent = timeout_at(deadline, self.client.send(request)).await;
         let (status, headers, body) = match sent.map_err(|_| timed_out())?.map_err(no_response)? {
             Reply::Parsed(response) => {
@@ -309,6 +323,7 @@ impl Publish for HttpPublisher {
         if (200..300).contains(&status) {
             return Ok(Receipt::new());
         }
+
         let header = |name| headers.get(name)?.to_str().ok();
         let delay = header(RETRY_AFTER).and_then(|it| retry_after(it, self.services.now()));
         let location = header(LOCATION).and_then(|it| redacted_location(it, &self.url));

@@ -32,6 +32,7 @@ impl TlsFiles {
             let roots = problems.ok_at(format!("root_certificates[{index}]"), certificates(path));
             files.roots.extend(roots.into_iter().flatten());
         }
+
         match (&options.client_certificate, &options.client_key) {
             (None, None) => {}
             (Some(_), None) => problems.add("client_key", "required with client_certificate"),
@@ -118,17 +119,20 @@ impl Tls {
         let trust = services
             .pool()
             .get_or_try_create(&key, || Trust::load(&files.roots, services))?;
+
         let mut anonymous = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(trust)
             .with_no_client_auth();
         anonymous.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         let mut identified = anonymous.clone();
         if let Some(identity) = &files.identity {
             identified.client_auth_cert_resolver =
                 Arc::new(SingleCertAndKey::from(Arc::clone(identity)));
         }
+
         Ok(Self {
             to_endpoint: Arc::new(identified).into(),
             to_proxy: Arc::new(anonymous).into(),
