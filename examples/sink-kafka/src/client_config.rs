@@ -133,9 +133,11 @@ impl TopicClient {
         // order, so the batch size stays below any usual limit. Much smaller batches would need too
         // many round trips to drain the queue in time.
         client.set("batch.size", "250000");
+
         for (name, value) in &self.properties {
             client.set(name, value.as_str());
         }
+
         let max_bytes = max_message_bytes + RECORD_OVERHEAD;
         // librdkafka would never accept a record that is larger than its whole queue.
         let min_kbytes = max_bytes.div_ceil(1_024);
@@ -147,6 +149,7 @@ impl TopicClient {
         }) {
             client.set("queue.buffering.max.kbytes", min_kbytes.to_string());
         }
+
         // librdkafka times out before the delivery does, which leaves time to diagnose the failure.
         let timeout = self.timeout - (self.timeout / 5).min(Duration::from_secs(1));
         client
@@ -183,9 +186,11 @@ impl TopicClient {
         // The topic existed when the source opened, so report it as deleted without waiting the
         // default 30 s for metadata to propagate.
         client.set("topic.metadata.propagation.max.ms", "3000");
+
         for (name, value) in &self.properties {
             client.set(name, value.as_str());
         }
+
         let start = match start {
             Start::Earliest => "earliest",
             Start::Latest => "latest",

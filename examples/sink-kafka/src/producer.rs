@@ -97,17 +97,20 @@ impl Producers {
             if producer.has_found_topic.load(Ordering::Acquire) {
                 return Ok(producer);
             }
+
             if let Some((at, error)) = &lookup.failed
                 && *at > requested_at
             {
                 return Err(error.clone());
             }
+
             if let Err(error) = self.find_topic(&producer, deadline).await {
                 lookup.failed = Some((Instant::now(), error.clone()));
                 return Err(error);
             }
             Ok(producer)
         };
+
         let looked = timeout_at(deadline, looking).await;
         looked.unwrap_or_else(|_| Err(self.handshake_errors.no_response(&self.topic, None)))
     }
@@ -228,6 +231,7 @@ impl Producers {
             // The client was dropped together with its sink.
             Err(_) => Code::PurgeInflight,
         };
+
         if let Some(fatal) = producer.fatal() {
             producer.fail_pending();
             if errors::is_config(fatal) {
@@ -248,6 +252,7 @@ impl Producers {
         } else if errors::is_config(code) {
             producer.require_lookup();
         }
+
         Err(errors::failed(code, &self.topic, true))
     }
 

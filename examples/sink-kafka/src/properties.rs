@@ -95,6 +95,7 @@ pub(crate) fn validate(
             Err(error) => problems.add(format!("properties.{name}"), error.to_string()),
         }
     }
+
     let restrictions = services.restrictions();
     if !restrictions.is_none_or(Restrictions::allows_host_identity) && uses_kerberos(&valid) {
         let error = PropertyError::HostIdentity;
@@ -126,6 +127,7 @@ fn check(
     if name.starts_with("sasl.mechanism") && value.eq_ignore_ascii_case("AWS_MSK_IAM") {
         return Err(PropertyError::Iam);
     }
+
     if let Some(restrictions) = restrictions {
         if PRIVILEGED.iter().any(|prefix| name.starts_with(prefix)) {
             return Err(PropertyError::Privileged);
@@ -134,6 +136,7 @@ fn check(
             return Err(PropertyError::ForbiddenFile);
         }
     }
+
     match ClientConfig::new().set(name, value).create_native_config() {
         Ok(_) => Ok(()),
         Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {

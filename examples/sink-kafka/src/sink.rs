@@ -104,6 +104,7 @@ impl Publish for KafkaPublisher {
             }
             stored => stored,
         };
+
         let Delivery {
             partition, offset, ..
         } = stored?;
@@ -165,6 +166,7 @@ impl KafkaPublisher {
                 format!("{tenant}/{}", message.source_id).into()
             }
         };
+
         let mut attributes: Vec<(&str, _)> = message.attributes();
         let own = message.own_attributes().iter();
         attributes.extend(own.map(|(name, value)| (&**name, value.into())));
@@ -176,12 +178,14 @@ impl KafkaPublisher {
         let inherited = inherited
             .filter(|(name, _)| !attributes.iter().any(|(known, _)| known == name))
             .map(|(name, value)| (&**name, &**value));
+
         // Without a timestamp, librdkafka uses the current time.
         let now = self.services.unix_ms();
         let is_first = copy.is_none() && message.replay_id.is_none();
         let is_recent = |at: u64| at > 0 && at.abs_diff(now) < MAX_TIMESTAMP_SKEW_MS;
         let timestamp = Some(message.received_at)
             .filter(|at| is_first && u64::try_from(*at).is_ok_and(is_recent));
+
         let payload = message.payload();
         let record = Record::new(Some(key), payload, headers.chain(inherited), timestamp);
         let (size, max) = (record.size, self.max_message_bytes);

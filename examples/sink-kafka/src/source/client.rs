@@ -57,6 +57,7 @@ impl Member {
                 "Partitions that the group revoked from this consumer."
             );
         });
+
         let context = Context {
             offsets: Mutex::default(),
             wakeup: Notify::new(),
@@ -65,6 +66,7 @@ impl Member {
             meter,
             handshake_errors: HandshakeErrors::default(),
         };
+
         let start = match settings.was_missing.load(Ordering::Relaxed) {
             true => Start::Earliest,
             false => settings.start,
@@ -78,6 +80,7 @@ impl Member {
         config
             .set("debug", debug)
             .set_log_level(RDKafkaLogLevel::Debug);
+
         let consumer = config.create_with_context(context);
         let consumer = consumer.map_err(errors::invalid_configuration)?;
         Ok(Self {
@@ -105,6 +108,7 @@ impl Member {
                 () = tokio::time::sleep(SEEK_INTERVAL), if !is_rewound => continue,
                 received = self.consumer().recv() => received?,
             };
+
             let partition = message.partition();
             // If the record arrived in the same poll that assigned its partition, the committed
             // topic id has not been read yet. Seek back to fetch the record again afterwards. If
@@ -132,11 +136,14 @@ impl Member {
         if unread().is_empty() {
             return Ok(());
         }
+
+        // The blocking read of a cancelled call may still be running. Wait for it, and check again.
         let guard = Arc::clone(&self.reading).lock_owned().await;
         let (member, partitions) = (Arc::clone(self), unread());
         if partitions.is_empty() {
             return Ok(());
         }
+
         let reading = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             let (consumer, requested) = (member.consumer(), list(&member.topic, &partitions));
@@ -316,6 +323,7 @@ impl ConsumerContext for Context {
             return;
         };
         let revoked_partitions = partitions(revoked);
+
         // A partition that is revoked while paused would still be paused when it is assigned again.
         let paused = &self.offsets().paused & &revoked_partitions;
         if !paused.is_empty()
@@ -324,6 +332,7 @@ impl ConsumerContext for Context {
         {
             tracing::debug!(error = %ErrorChain(&error), "failed to resume partitions");
         }
+
         for partition in revoked_partitions {
             self.offsets().revoke(partition);
             self.topic_ids().revoked(partition);

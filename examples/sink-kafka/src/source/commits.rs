@@ -49,6 +49,8 @@ impl Shared {
             if positions.is_empty() {
                 return Ok(());
             }
+
+            // The blocking task owns the guard, because the commit continues after a timeout.
             let context = Arc::clone(&self.context);
             let committing = spawn_blocking(move || {
                 let result = member.commit(&positions);
@@ -59,6 +61,7 @@ impl Shared {
                 drop(guard);
                 result
             });
+
             match committing.await.unwrap_or(Err(Code::Fail)) {
                 Ok(()) => return Ok(()),
                 // The group is rebalancing.

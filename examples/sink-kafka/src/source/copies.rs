@@ -41,12 +41,14 @@ impl Shared {
                  publishes it",
             ));
         };
+
         let mut redelivery = Redelivery::new(record.count().saturating_add(1));
         if !delay.is_zero() {
             let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
             redelivery.not_before = Some(self.services.unix_ms().saturating_add(delay));
         }
         redelivery.group = Some(self.settings.group.clone());
+
         let sink = match retries {
             Retries::Sink(sink) => sink,
             Retries::OwnTopic(producers) => {
@@ -54,6 +56,7 @@ impl Shared {
                 return producers.store(&copy, deadline).await.map(drop);
             }
         };
+
         redelivery.key = record.key.clone();
         redelivery.attributes = record.headers.clone();
         let publishing = async {
@@ -78,6 +81,7 @@ impl Shared {
             )
             .with_source(error)
         })?;
+
         let body = match &message.content {
             Content::Inline(body) => body.clone(),
             Content::Claim(claim) => {
@@ -100,6 +104,7 @@ impl Shared {
                 })?
             }
         };
+
         let (envelope, ctx) = message.to_delivery(body)?;
         // The copy is delivered to the same consumer group as the original, so all headers are
         // forwarded, even a proxy's credentials.

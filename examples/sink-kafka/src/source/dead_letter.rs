@@ -33,6 +33,7 @@ impl DeadLetter {
         let Some((max_attempts, topic)) = plan.redrive()? else {
             return Ok(None);
         };
+
         let (code, text) = match topic {
             // Only a retry copy increases the delivery count. If the source cannot publish copies,
             // no message would ever reach `max_attempts`.

@@ -36,6 +36,7 @@ impl KafkaDelivery {
         if !shared.context.offsets().is_held(self.place) {
             return Err(SettleError::Lost(None));
         }
+
         let deadline = Instant::now() + shared.settings.client.timeout;
         let policy = shared.dead_letter.as_ref();
         let policy = policy.filter(|_| self.received.is_last_attempt());
@@ -57,6 +58,7 @@ impl KafkaDelivery {
                 true
             }
         };
+
         let committed = shared.commit(self.place).await;
         let committed = committed.unwrap_or_else(|_| Err(errors::timeout().into()));
         committed.map_err(|error| after_partial_settlement(error, is_copied))

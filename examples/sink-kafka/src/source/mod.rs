@@ -131,6 +131,7 @@ impl KafkaSource {
         if group.contains(char::is_control) {
             problems.add("group", "contains a control character");
         }
+
         let settings = Settings {
             name: format!("{}/{group}", client.topic),
             client,
@@ -176,6 +177,7 @@ impl Source for KafkaSource {
             None => None,
         };
         let dead_letter = DeadLetter::from_plan(plan, &settings.client, retries.is_some())?;
+
         let meter = SourceMeter::new(
             "kafka",
             &self.services.destination_label(topic),
@@ -188,6 +190,7 @@ impl Source for KafkaSource {
             let _entered = runtime.enter();
             Arc::new(Member::new(settings, meter)?)
         };
+
         let found = member.find_topic(topic, *timeout).await;
         found.inspect_err(|error| member.note_missing(error))?;
         if let Some(DeadLetter { topic, .. }) = &dead_letter {
@@ -203,8 +206,10 @@ impl Source for KafkaSource {
                 _ => error,
             })?;
         }
+
         let subscribed = member.consumer().subscribe(&[topic]);
         subscribed.map_err(|error| member.failed(&error))?;
+
         let shared = Arc::new(Shared {
             settings: Arc::clone(settings),
             services: self.services.clone(),
@@ -221,6 +226,7 @@ impl Source for KafkaSource {
             has_failed: AtomicBool::new(false),
             committing: Arc::default(),
         });
+
         shared
             .runtime
             .spawn(run_idle_polls(Arc::downgrade(&shared)));

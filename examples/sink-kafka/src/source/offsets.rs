@@ -55,10 +55,12 @@ impl Offsets {
         if self.is_closed {
             return None;
         }
+
         // The topic was created again or truncated, so the known offsets are of other records.
         if (self.partitions.get(&partition)).is_some_and(|known| offset < known.consumed) {
             self.forget(partition);
         }
+
         let assignments = &mut self.assignments;
         let known = self.partitions.entry(partition).or_insert_with(|| {
             *assignments += 1;
@@ -77,6 +79,7 @@ impl Offsets {
             offset,
             assignment: known.assignment,
         };
+
         if let Some(earlier) = known.unsettled.insert(offset, None) {
             // The client returned this offset again. Cancel the earlier delivery, so that the
             // record is in flight only once.

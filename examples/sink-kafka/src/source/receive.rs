@@ -180,6 +180,7 @@ impl Shared {
         if let Some(error) = unreported.take() {
             return Err(self.member()?.failed(&error));
         }
+
         let count_due = || self.context.offsets().count_due(Instant::now());
         let mut due = count_due();
         loop {
@@ -190,6 +191,7 @@ impl Shared {
             if due >= max.min(MAX_WAITING - MAX_PREFETCHED) {
                 return Ok(Fetched::Due(wait));
             }
+
             let polled = match self.throttle(&member, max) {
                 Ok(()) => self.next(&member, wait.until).await,
                 Err(error) => Err(error),
@@ -206,6 +208,7 @@ impl Shared {
                 }
             }
             due = count_due();
+
             // Before the group has assigned partitions, an empty result would wrongly suggest an
             // empty topic. The wait therefore restarts when the member has joined.
             let has_joined = self.context.offsets().has_joined;
@@ -287,12 +290,14 @@ impl Shared {
             let Some((place, record)) = self.context.offsets().due(now) else {
                 break;
             };
+
             let policy = self.dead_letter.as_ref();
             let is_spent = policy.is_some_and(|policy| record.count().get() > policy.max_attempts);
             if is_spent && !deliveries.is_empty() {
                 self.context.offsets().delay(place, now, record);
                 break;
             }
+
             match self.admit(place, record) {
                 Some(delivery) if is_spent => return Run::Spent(delivery),
                 Some(delivery) => deliveries.push(Box::new(delivery)),
@@ -313,6 +318,7 @@ impl Shared {
             drop(self.commit(place));
             return None;
         }
+
         let not_before = copy.and_then(|copy| copy.not_before).unwrap_or_default();
         let early = Duration::from_millis(not_before.saturating_sub(self.services.unix_ms()));
         let lease = {
@@ -323,6 +329,7 @@ impl Shared {
             }
             offsets.hold(place)
         };
+
         let policy = self.dead_letter.as_ref();
         let is_last = policy.is_some_and(|policy| record.count().get() >= policy.max_attempts);
         Some(KafkaDelivery {
@@ -368,12 +375,14 @@ impl Shared {
             let Some((place, record)) = taken else {
                 return;
             };
+
             let now = Instant::now();
             let (waiting, ready) = {
                 let mut offsets = self.context.offsets();
                 offsets.delay(place, now, record);
                 offsets.waiting(now)
             };
+
             if (ready >= MAX_PREFETCHED || waiting >= MAX_WAITING)
                 && let Err(error) = member.pause()
             {

@@ -39,10 +39,12 @@ impl StoredRecord {
             }
             headers.push((header.key.to_owned(), Bytes::copy_from_slice(value)));
         }
+
         let sent_at = match message.timestamp() {
             Timestamp::LogAppendTime(millis) => u64::try_from(millis).ok(),
             Timestamp::CreateTime(_) | Timestamp::NotAvailable => None,
         };
+
         Self {
             id: format!("{topic}/{partition}/{offset}"),
             key: message.key().map(Bytes::copy_from_slice),
