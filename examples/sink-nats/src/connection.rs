@@ -167,11 +167,13 @@ impl Connection {
             // middle of an update.
             not_stored("InvalidCredentials", format!("credentials_file {error}"))
         })?;
+
         let was_open = Arc::new(AtomicBool::new(false));
         let denials = Arc::new(Denials {
             publishing: broadcast::channel(MAX_BUFFERED_DENIALS).0,
             inbox: watch::Sender::new(false),
         });
+
         let mut options = ConnectOptions::with_auth_callback({
             let was_open = Arc::clone(&was_open);
             move |nonce| {
@@ -200,6 +202,7 @@ impl Connection {
                 .add_root_certificates(path.clone())
                 .require_tls(true);
         }
+
         let connecting = timeout(config.connect_timeout, options.connect(server.clone()));
         let connected = connecting.await.map_err(|_| {
             let text = "no connection within connect_timeout_ms: check servers and network";
@@ -207,6 +210,7 @@ impl Connection {
         })?;
         let client = connected.map_err(errors::not_connected)?;
         was_open.store(true, Ordering::Release);
+
         let inbox = Inbox::open(&client).await.map_err(|error| {
             not_stored("ConnectFailed", "the connection closed after the handshake")
                 .with_source(error)
@@ -241,6 +245,7 @@ impl Connection {
     ) -> Result<Message, Failure> {
         message.check_size(self.client.max_payload(), "the server's max_payload")?;
         self.expect_data(deadline);
+
         let exchange = async {
             let reply = self.inbox.register().ok_or_else(|| self.not_sent())?;
             let queued = self.publish(message, reply.subject.clone()).await;
@@ -258,6 +263,7 @@ impl Connection {
         let result = self
             .run_exchange(&message.subject, deadline, exchange)
             .await;
+
         if result.is_err() && self.is_silent() {
             // Requests in flight must fail too, or requests on the next connection could overtake
             // them.
@@ -317,6 +323,7 @@ impl Connection {
             let Some(mut replies) = subscribe_and_send.await else {
                 return Err(self.not_sent());
             };
+
             let mut left = max;
             let mut is_draining = false;
             while left > 0 {
@@ -332,6 +339,7 @@ impl Connection {
                         }
                     },
                 };
+
                 let Some(message) = reply else {
                     if is_draining {
                         break;
@@ -340,6 +348,7 @@ impl Connection {
                     let text = "the connection closed during the receive";
                     return Err(unknown("ConnectionLost", text).into());
                 };
+
                 match message.status {
                     None | Some(StatusCode::OK) => {
                         left -= 1;

@@ -59,12 +59,14 @@ pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
     use ErrorClass::{Config, Permanent, Transient};
     // JetStream errors do not specify a retry delay.
     const LATER: ErrorClass = ErrorClass::RetryAfter(Duration::ZERO);
+
     // Only the description distinguishes a full stream that discards new messages from other
     // storage failures.
     let is_full = api_error
         .description
         .to_ascii_lowercase()
         .contains("maximum");
+
     let (class, name, advice) = match api_error.err_code {
         10002 | 10023 | 10028 | 10047 => (
             LATER,
@@ -125,6 +127,7 @@ pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
         ),
         _ => (Transient, "StreamError", "the stream rejected the message"),
     };
+
     let text = format!("{advice} (err_code {})", api_error.err_code);
     // An internal server error may occur after the server has started to store the message.
     let is_definite_rejection = class == LATER || (400..500).contains(&api_error.code);
@@ -132,6 +135,7 @@ pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
         true => Outcome::NotStored,
         false => Outcome::Unknown,
     };
+
     let error = match class {
         Permanent => SinkError::permanent(name, text),
         Config => SinkError::config(name, text),

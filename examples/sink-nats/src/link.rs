@@ -53,6 +53,7 @@ impl Link {
             "{config:?} {roots} {}",
             config.credentials.fingerprint().to_hex()
         );
+
         let make = || {
             let thread = RuntimeThread::new("sink-nats");
             let slot = Mutex::default();

@@ -67,6 +67,7 @@ impl Publish for NatsPublisher {
         let inline_max_bytes =
             inline_limit(options.inline_max_bytes, max_message_bytes, &mut problems);
         let connection = options.connection(&mut problems);
+
         let Some(subject) = subject else {
             return Err(problems);
         };
@@ -90,6 +91,7 @@ impl Publish for NatsPublisher {
         let subject = self
             .subject
             .expand(message.tenant_id.as_deref(), &message.source_id)?;
+
         let message_id = message.deduplication_id();
         let mut headers = HeaderMap::new();
         for (name, value) in message.attributes() {
@@ -106,6 +108,7 @@ impl Publish for NatsPublisher {
         if self.duplicate_window != Some(Duration::ZERO) {
             headers.insert(MESSAGE_ID, &*message_id);
         }
+
         let record = Outgoing {
             subject,
             headers,

@@ -40,6 +40,7 @@ impl SubjectTemplate {
                     .to_owned(),
             );
         }
+
         check_publish_subject(&template.expand(Some("-"), "-", String::push_str))?;
         Ok(Self {
             text: text.to_owned(),

@@ -177,6 +177,7 @@ impl ConsumerApi {
         let request = json!({"batch": max, "no_wait": true, "expires": nanos(wait)});
         let message = Outgoing::new(subject, request.to_string());
         let deadline = self.deadline() + wait;
+
         // Older servers do not report the expiry of a pull if a message becomes due at that moment.
         // The pull therefore also counts as ended once its expiry has passed and the consumer is
         // found to exist.
@@ -189,10 +190,12 @@ impl ConsumerApi {
             pulled = self.link.pull(&message, max, deadline, on_message) => pulled,
             true = has_expired => Ok(()),
         };
+
         let mut error = match pulled {
             Ok(()) => return Ok(()),
             Err(error) => with_denied_subject(error, &message.subject),
         };
+
         // Some servers do not respond to a pull for a consumer that does not exist.
         if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
             match self.consumer(self.deadline()).await {
@@ -201,6 +204,7 @@ impl ConsumerApi {
                 _ => {}
             }
         }
+
         if matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND) {
             self.identity.record_deletion();
         }
@@ -248,6 +252,7 @@ impl ConsumerApi {
         if reply.deletions != self.identity.deletions() {
             return Err(errors::consumer_deleted());
         }
+
         let message = Outgoing::new(&*reply.subject, kind);
         let no_responders = || {
             errors::not_stored(
@@ -260,6 +265,7 @@ impl ConsumerApi {
             .link
             .request(Arc::new(message), deadline, no_responders)
             .await;
+
         if confirmed
             .as_ref()
             .is_err_and(|error| error.code() == errors::CONSUMER_UNAVAILABLE)
@@ -304,11 +310,13 @@ impl ConsumerApi {
                 "JetStream does not respond: enable it for the server and the account",
             )
         };
+
         let response = self
             .link
             .request(Arc::clone(&message), deadline, no_responders)
             .await;
         let response = response.map_err(|error| with_denied_subject(error, &message.subject))?;
+
         let mut response: Value = serde_json::from_slice(&response.payload).map_err(unexpected)?;
         match response.get_mut("error") {
             Some(api_error) => serde_json::from_value(api_error.take()).map(Err),

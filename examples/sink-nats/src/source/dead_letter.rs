@@ -34,6 +34,7 @@ impl DeadLetter {
                  retry_after",
             ));
         }
+
         let Some((max_attempts, subject)) = plan.redrive()? else {
             return Ok(None);
         };
@@ -72,6 +73,7 @@ impl DeadLetter {
                 ),
             ));
         }
+
         let is_delivered =
             filters.is_empty() || filters.iter().any(|filter| filter_matches(filter, subject));
         if streams.contains(&api.settings.stream) && is_delivered {

@@ -31,6 +31,7 @@ pub(super) fn check_consumer(
     let ack_wait = found.backoff.iter().copied().min();
     let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
     let wanted_pending = config.max_ack_pending.map(i64::try_from);
+
     let problem = if found
         .deliver_subject
         .as_ref()
@@ -72,6 +73,7 @@ pub(super) fn check_consumer(
             filters,
         });
     };
+
     Err(SourceError::config(
         "ConsumerDiffers",
         format!(

@@ -92,6 +92,7 @@ async fn extend(
         .until()
         .unwrap_or_else(|| Instant::now() + ack_wait);
     let mut due = until - ack_wait / 2;
+
     loop {
         sleep_until(due.min(until)).await;
         let began = Instant::now();
@@ -100,6 +101,7 @@ async fn extend(
             api.meter.count("lost_holds", &[]);
             return;
         }
+
         let deadline = until.min(api.deadline());
         match api.acknowledge(&reply, PROGRESS, deadline).await {
             Ok(()) => {
@@ -115,6 +117,7 @@ async fn extend(
                 );
             }
         }
+
         let now = Instant::now();
         due = now + (until.saturating_duration_since(now) / 2).max(MIN_EXTENSION_DELAY);
     }

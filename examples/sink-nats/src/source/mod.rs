@@ -91,6 +91,7 @@ impl NatsSource {
         let mut problems = Problems::new();
         let options: SourceOptions = read_options(options, &mut problems);
         let connection = options.connection(&mut problems);
+
         let filter_subject = options.filter_subject.as_deref().map(str::trim);
         let filter_subject = filter_subject.filter(|subject| !subject.is_empty());
         if let Some(filter) = filter_subject {
@@ -98,6 +99,7 @@ impl NatsSource {
         }
         let stream = name("stream", options.stream.as_deref(), &mut problems);
         let durable = name("durable", options.durable.as_deref(), &mut problems);
+
         let settings = Settings {
             name: format!("{stream}/{durable}"),
             stream,
@@ -168,11 +170,13 @@ impl Source for NatsSource {
             stream: OnceLock::new(),
             checkpoint: Arc::clone(&self.checkpoint),
         };
+
         let deadline = api.deadline();
         let durable = consumer::bind(&api, deadline).await?;
         if let Some(policy) = &dead_letter {
             policy.check(&api, &durable.filters, deadline).await?;
         }
+
         let shared = Shared {
             api: Arc::new(api),
             dead_letter: dead_letter.map(Arc::new),

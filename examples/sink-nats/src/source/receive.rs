@@ -94,6 +94,7 @@ impl Shared {
         };
         let mut pulled = self.api.pull(max, wait, &on_message).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
+
         if pulled.is_ok() && arrived.is_empty() {
             pulled = self.confirm_empty().await;
         }
@@ -105,6 +106,7 @@ impl Shared {
                 return Err(error.into());
             }
         }
+
         let is_empty = arrived.is_empty();
         let (exhausted, deliverable): (Vec<_>, Vec<_>) = arrived
             .into_iter()
@@ -114,6 +116,7 @@ impl Shared {
             .map(|delivery| self.move_to_dead_letter(delivery))
             .collect();
         join_all(moves).await;
+
         self.api.meter.received(deliverable.len(), "");
         let boxed = |delivery| Box::new(delivery) as Box<dyn Delivery>;
         Ok(match is_empty {
@@ -135,6 +138,7 @@ impl Shared {
         if withheld == 0 || limit <= 0 || info.num_ack_pending < limit {
             return Ok(());
         }
+
         let error = errors::not_stored(
             "MaxAckPending",
             format!(
@@ -187,12 +191,14 @@ impl Shared {
             }
             return None;
         };
+
         let reply = ReplyTo {
             subject: reply.as_str().into(),
             deletions: self.api.identity.deletions(),
         };
         let lease =
             ExtendedLease::begin(Arc::clone(&self.api), reply.clone(), self.durable.ack_wait);
+
         let headers = message.headers.unwrap_or_default();
         let attributes = headers.iter().flat_map(|(name, values)| {
             let name: &str = name.as_ref();
@@ -204,6 +210,7 @@ impl Shared {
             };
             values.iter().map(pair)
         });
+
         let id = format!("{}/{}", self.api.settings.stream, origin.sequence);
         let policy = self.dead_letter.as_ref();
         let is_last = policy.is_some_and(|policy| origin.delivered >= policy.max_attempts.into());
@@ -213,6 +220,7 @@ impl Shared {
             .with_redelivery_count(Some(u32::try_from(origin.delivered).unwrap_or(u32::MAX)))
             .with_last_attempt(is_last)
             .with_sent_at(UNIX_EPOCH.checked_add(Duration::from_nanos(origin.stored_at)));
+
         Some(NatsDelivery {
             api: Arc::clone(&self.api),
             dead_letter: self.dead_letter.clone(),
