@@ -43,6 +43,7 @@ impl ClaimGateway {
             "https" => {}
             _ => return Err(EXPECTED),
         }
+
         let client = builder.build();
         Ok(Self {
             base: url.as_str().trim_end_matches('/').to_owned(),
@@ -67,6 +68,7 @@ impl ClaimCheck for ClaimGateway {
             request = request.bearer_auth(token.expose_secret());
         }
         let answer = request.send().await.map_err(failed)?;
+
         let hint = match answer.status().as_u16() {
             200 => return answer.bytes().await.map_err(failed),
             404 => return Err(ClaimError::NotFound),

@@ -112,6 +112,7 @@ fn drain_time(source: &SourceConfig) -> Duration {
 
 async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
     let signals = Signals::listen().context("cannot listen for signals")?;
+
     let health = Health::default();
     let sources = config.sources.iter();
     let states: Vec<_> = sources
@@ -121,6 +122,7 @@ async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
     if let Some(address) = args.metrics_addr.or(config.metrics_addr) {
         telemetry::serve(address, health).await?;
     }
+
     let shutdown = Shutdown::new(sources.clone().map(drain_time).max().unwrap_or_default());
     let longest_grace = sources.map(|source| source.grace).max();
     let processes = Arc::new(Processes::new(longest_grace.unwrap_or_default()));
@@ -131,6 +133,7 @@ async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
         processes: Arc::clone(&processes),
         shutdown: shutdown.clone(),
     };
+
     let mut queues = JoinSet::new();
     let mut stops = Vec::new();
     for (mut source, health) in config.sources.into_iter().zip(states) {
@@ -143,6 +146,7 @@ async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
         stops.push(stop.clone());
         queues.spawn(queue::consume(source, shared.clone(), health, stop));
     }
+
     let mut background = JoinSet::new();
     background.spawn(
         shutdown

@@ -75,6 +75,7 @@ impl Runner {
             let (ending, output) = (Ending::ShutDown, Vec::new());
             return Ok(Finished { ending, output });
         }
+
         let [program, arguments @ ..] = &*self.command else {
             return Err(io::Error::other("no command"));
         };
@@ -84,6 +85,7 @@ impl Runner {
         }
         command.args(arguments).envs(variables).stdin(input(body)?);
         let (group, stdout) = self.processes.spawn(command)?;
+
         let job = Job {
             group,
             deadline,
@@ -149,6 +151,7 @@ impl Job {
             }
         };
         let _ = report.send(ending.map(|ending| Finished { ending, output }));
+
         // Without a reader, their next write would kill them.
         tokio::spawn(async move { tokio::io::copy(&mut stdout, &mut tokio::io::sink()).await });
         tokio::select! {

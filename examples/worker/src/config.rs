@@ -183,6 +183,7 @@ impl Config {
         let document = Document::parse_with(text, services, options)?;
         let mut problems = document.problems;
         let raw: RawConfig = read_options(&document.value, &mut problems);
+
         let metrics_addr = raw.metrics_addr.and_then(|address| {
             let address = address.parse();
             let expected = "expected an IP address and a port, such as 127.0.0.1:9091";
@@ -202,11 +203,13 @@ impl Config {
             None if !tables.is_empty() => {}
             source => tables.push(("source".to_owned(), source.unwrap_or_default())),
         }
+
         let has_own = |(_, table): &(String, Table)| table.contains_key("handler");
         let handler = match raw.handler {
             None if tables.iter().all(has_own) => None,
             table => read_handler(table.unwrap_or_default(), &mut problems),
         };
+
         let mut sources = Vec::with_capacity(tables.len());
         let mut rejected = Vec::new();
         for (path, table) in tables {
@@ -220,6 +223,7 @@ impl Config {
             }
             sources.extend(source);
         }
+
         // The worker runs as long as it can consume any of its queues.
         let can_start = rejected.len() < sources.len();
         for (path, error) in rejected {
@@ -228,6 +232,7 @@ impl Config {
                 false => problems.add(path, error.text()),
             }
         }
+
         let warnings = problems.take_warnings();
         problems.into_result(Self {
             metrics_addr,
@@ -260,6 +265,7 @@ fn read_source(
         .into_iter()
         .partition(|(key, _)| own_keys.contains_key(key) && !is_plugins(key));
     let own: RawSource = read_options(&own.into(), problems);
+
     let queue = own.kind.and_then(|kind| {
         let Some(plugin) = registry.get(&kind) else {
             let kinds = registry.plugins().map(|plugin| plugin.kind);
@@ -270,6 +276,7 @@ fn read_source(
             );
             return None;
         };
+
         // Reported here, so that a suggestion can also be one of the worker's own keys.
         if let Some(plugin_keys) = plugin.options_schema()["properties"].as_object() {
             options.retain(|key, _| {
@@ -281,17 +288,20 @@ fn read_source(
                 is_known
             });
         }
+
         let built = registry.build(&kind, &options.into(), services);
         built
             .map_err(|error| problems.add_all_under("", error.into_problems()))
             .ok()
     });
+
     let handler = match own.handler {
         Some(table) => read_handler(table, problems),
         None => common.cloned(),
     };
     let rate_limit = own.rate_limit.and_then(|raw| raw.validate(problems));
     let (queue, handler) = (queue?, handler?);
+
     let millis = |millis: Option<u64>, default| millis.map_or(default, Duration::from_millis);
     let mut settings = ConsumerSettings::default().with_breaker();
     let concurrency = own.concurrency.and_then(NonZeroUsize::new);
@@ -305,6 +315,7 @@ fn read_source(
     settings.retry_pause = millis(handler.retry_pause_ms, settings.retry_pause);
     settings.max_retry_pause = millis(handler.max_retry_pause_ms, settings.max_retry_pause);
     settings.breaker_limit = millis(handler.breaker_limit_ms, settings.breaker_limit);
+
     Some(SourceConfig {
         queue,
         format: own.format.unwrap_or_default(),
@@ -318,6 +329,7 @@ fn read_source(
 fn read_handler(table: Table, problems: &mut Problems) -> Option<RawHandler> {
     let mut found = Problems::new();
     let handler: RawHandler = read_options(&table.into(), &mut found);
+
     let problem = match (&handler.kind, &handler.command) {
         (Some(HandlerKind::Command), Some(command)) => {
             program::check(command, &mut found);
@@ -332,6 +344,7 @@ fn read_handler(table: Table, problems: &mut Problems) -> Option<RawHandler> {
     if !problem.is_empty() {
         found.add("command", problem);
     }
+
     problems.add_all_under("handler", found);
     handler.kind.is_some().then_some(handler)
 }

@@ -96,12 +96,14 @@ impl Environment {
                 environment.set(name, value);
             }
         }
+
         for (name, value) in &hook.headers {
             // `X-A` and `X_A` would be one variable: a sender could override what a proxy sets.
             if name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
                 environment.set(&format!("HEADER_{}", variable_name(name)), value);
             }
         }
+
         environment.set_attributes(received);
         environment
     }

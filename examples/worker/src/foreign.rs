@@ -25,6 +25,7 @@ pub(crate) fn explain(received: &Received, error: DecodeError) -> String {
         DecodeErrorCode::InvalidJson => "non-JSON data",
         _ => "another producer's JSON",
     };
+
     format!(
         "cannot decode the message: it is {kind}, not a hook message; set format = \"raw\" in the \
          source to pass it on unchanged"

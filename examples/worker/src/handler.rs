@@ -49,6 +49,7 @@ impl Worker {
     pub(crate) async fn handle(self: Arc<Self>, received: Received) -> Settlement {
         let settings = &self.source.settings;
         let began = Instant::now();
+
         // The command needs its time too.
         let claim_timeout = MAX_CLAIM_TIMEOUT.min(settings.handler_timeout / 4);
         let loading = Input::load(
@@ -66,6 +67,7 @@ impl Worker {
             Ok(input) => input,
             Err(error) => return self.retry_unloaded(&received, error),
         };
+
         let dedupe = self.handled.as_ref().zip(input.metadata.duplicate_key());
         if let Some((handled, key)) = &dedupe
             && handled.knows(key)
@@ -77,6 +79,7 @@ impl Worker {
             input.span.end(None);
             return Settlement::Ack;
         }
+
         let settlement = match &self.runner {
             Some(runner) => {
                 let deadline = began + settings.handler_timeout;
@@ -87,6 +90,7 @@ impl Worker {
         input
             .span
             .end((settlement != Settlement::Ack).then(|| settlement.as_str()));
+
         if let Some((handled, key)) = dedupe
             && settlement == Settlement::Ack
         {
@@ -161,6 +165,7 @@ impl Worker {
                 return retry;
             }
         };
+
         let (settlement, ending) = match finished.ending {
             Ending::Exited(status) => {
                 let (settlement, note) = command::outcome(status, &finished.output);
@@ -180,6 +185,7 @@ impl Worker {
             // The engine releases the message, which costs no attempt where the broker allows that.
             Ending::ShutDown => return std::future::pending().await,
         };
+
         let output = String::from_utf8_lossy(&finished.output);
         let output = output.trim();
         let is_only_delay = output.starts_with("retry_after=") && !output.contains('\n');

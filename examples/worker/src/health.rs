@@ -62,6 +62,7 @@ impl Health {
         if failing.is_empty() {
             return (StatusCode::OK, json!({"status": "ok"}).to_string());
         }
+
         let problems: Map<_, _> = queues
             .iter()
             .filter_map(|(name, state)| match state {

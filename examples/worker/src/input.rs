@@ -46,6 +46,7 @@ impl<'a> Input<'a> {
                 span,
             });
         }
+
         let mut message = received
             .message()
             .map_err(|error| InputError::Undecodable(foreign::explain(received, error)))?;
@@ -55,6 +56,7 @@ impl<'a> Input<'a> {
         );
         let mut metadata = Metadata::of_message(message, received);
         let span = start_span(&mut metadata, received);
+
         let body = match (content, claims) {
             (Content::Inline(body), _) => body,
             (Content::Claim(claim), Some(store)) => {
@@ -65,6 +67,7 @@ impl<'a> Input<'a> {
                 return Err(InputError::BodyUnavailable(text.to_owned()));
             }
         };
+
         Ok(Self {
             metadata,
             body,

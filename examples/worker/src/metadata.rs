@@ -40,6 +40,7 @@ impl<'a> Metadata<'a> {
             }
             _ => (message.traceparent, message.tracestate),
         };
+
         Self {
             id: Some(message.id),
             source_id: Some(message.source_id),

@@ -70,6 +70,7 @@ fn inspect(path: &Path, interpreters: usize) -> Result<(), Fault> {
     let Some(head) = head_of(path) else {
         return Ok(());
     };
+
     let fatal = |text: &str| Err(Fault::Fatal(text.to_owned()));
     match &*head {
         [b'#', b'!', ..] if interpreters == 0 => fatal("has too many nested interpreters"),
@@ -96,10 +97,12 @@ fn inspect_script(line: &[u8], interpreters: usize) -> Result<(), Fault> {
     let [interpreter, arguments @ ..] = &*words else {
         return Err(Fault::Fatal("names no interpreter after `#!`".to_owned()));
     };
+
     let path = path_of(interpreter);
     if !is_executable(path) {
         return Err(missing("interpreter", interpreter));
     }
+
     match arguments {
         [name] if path.ends_with("env") && !name.starts_with(b"-") && find(name).is_none() => {
             Err(missing("interpreter", name))
@@ -150,15 +153,21 @@ fn loader_of(head: &[u8]) -> Option<&[u8]> {
         let digits = from.get(at..at + bytes)?.iter().rev();
         usize::try_from(digits.fold(0, |sum: u64, byte| sum << 8 | u64::from(*byte))).ok()
     };
+
+    // `EI_CLASS` 2 means 64-bit, and `EI_DATA` 1 means little-endian.
     if head.get(4..6)? != [2, 1] {
         return None;
     }
+
+    // The file header's `e_phoff` and `e_phnum`.
     let (table, count) = (number(head, 32, 8)?, number(head, 56, 2)?);
     let mut headers = head
         .get(table..)?
         .chunks_exact(PROGRAM_HEADER_BYTES)
         .take(count);
     let header = headers.find(|header| number(header, 0, 4) == Some(PT_INTERP))?;
+
+    // The program header's `p_offset` and `p_filesz`.
     let (start, length) = (number(header, 8, 8)?, number(header, 32, 8)?);
     head.get(start..)?
         .get(..length)?

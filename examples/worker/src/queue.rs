@@ -42,6 +42,7 @@ pub(crate) async fn consume(
     let (until_empty, retry_delay) = (settings.until_empty, settings.max_pause);
     // The engine would release the message while the command is still being ended.
     settings.handler_timeout = Duration::MAX;
+
     let patience = if until_empty {
         BROKER_TIMEOUT
     } else {
@@ -56,6 +57,7 @@ pub(crate) async fn consume(
     );
     let reporter = Arc::new(reporter);
     let consumer = Consumer::new(settings).with_observer(Arc::clone(&reporter) as _);
+
     let runner = source.command.clone().map(|command| Runner {
         command,
         not_inherited: environment::not_inherited(),
@@ -70,6 +72,7 @@ pub(crate) async fn consume(
         Arc::clone(&reporter),
     ));
     let handler = move |received| Arc::clone(&worker).handle(received);
+
     let report = loop {
         health.set(QueueState::Down);
         let (source, plan) = (Arc::clone(&queue.source), queue.plan.clone());
@@ -80,6 +83,7 @@ pub(crate) async fn consume(
             Ok(report) => break report,
             Err(error) => terminal::error(&cannot_consume(&queue.name, &error)),
         }
+
         health.set(QueueState::Rejected);
         if until_empty {
             return false;
@@ -91,6 +95,7 @@ pub(crate) async fn consume(
             () = sleep(retry_delay) => {}
         }
     };
+
     tell(&reporter.summary(&report));
     let is_consumed = !reporter.gave_up() && health.state() != QueueState::Rejected;
     if is_consumed {

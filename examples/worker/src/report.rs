@@ -103,6 +103,7 @@ impl Reporter {
         let dead_letters = counter!("ankusa_worker_dead_letters_total", "queue" => queue.clone());
         dead_letters.increment(0);
         deliveries(queue, Settlement::Drop, "").increment(0);
+
         Self {
             output,
             queue: queue.clone(),
@@ -152,6 +153,7 @@ impl Reporter {
             };
             return [escape(&head).as_bytes(), b"\n", &body, b"\n"].concat();
         }
+
         let mut line = self.line(received, hook, Settlement::Ack);
         match std::str::from_utf8(&input.body) {
             Ok(body) => line.body = Some(body),
@@ -170,6 +172,7 @@ impl Reporter {
             "{} received: {} acked, {} retried, {} dropped",
             report.received, report.acked, report.retried, report.dropped
         ));
+
         for (count, what) in [
             (report.dead_lettered, "dead-lettered"),
             (report.given_back, "released unhandled"),
@@ -253,16 +256,19 @@ impl Observer for Reporter {
         let dead_lettered =
             result.is_ok() && received.is_last_attempt() && settlement != Settlement::Ack;
         self.dead_letters.increment(dead_lettered.into());
+
         if let Some(cause) = &note
             && settlement.brings_it_back()
         {
             self.log_failure(received, cause);
         }
         self.log.settled(received, settlement, result);
+
         let is_written = self.prints && settlement == Settlement::Ack && note.is_none();
         if !self.output.json || is_written {
             return;
         }
+
         let hook = self.metadata(received);
         let failed = result.err().map(|error| ErrorChain(error).to_string());
         let line = DeliveryLine {
@@ -295,6 +301,7 @@ impl Observer for Reporter {
             };
             tracing::warn!(queue = self.queue, error = %ErrorChain(error), "waiting for {awaited}");
         }
+
         let since = self.failing_since.lock();
         let mut since = since.unwrap_or_else(PoisonError::into_inner);
         if in_a_row == 1 {

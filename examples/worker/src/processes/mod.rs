@@ -65,17 +65,20 @@ impl Processes {
         let (reader, writer) = io::pipe()?;
         let inode = rustix::fs::fstat(&reader)?.st_ino;
         let output = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
+
         // Held until the command is registered, so that the reaper cannot take it for an orphan.
         let mut state = self.state();
         if !state.tell(Event::Starting(inode)) {
             state.start_guardian(self.longest_grace);
             state.tell(Event::Starting(inode));
         }
+
         let leader = command.stdout(writer).process_group(0).spawn()?;
         let id = leader.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let id = id.expect("a child has an id until it is waited for");
         state.groups.insert(id);
         state.tell(Event::Started(id));
+
         let processes = Arc::clone(self);
         Ok((
             Group {

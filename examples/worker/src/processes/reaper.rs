@@ -29,6 +29,7 @@ pub(crate) async fn reap_orphans(processes: Arc<Processes>) {
     let Some(mut exits) = adopts.then(|| signal(SignalKind::child()).ok()).flatten() else {
         return;
     };
+
     loop {
         let mut unclaimed: Option<(Zombie, Instant)> = None;
         while let Some(zombie) = first_zombie() {
@@ -37,6 +38,7 @@ pub(crate) async fn reap_orphans(processes: Arc<Processes>) {
                     .filter(|(earlier, _)| *earlier == zombie)
                     .unwrap_or((zombie, Instant::now())),
             );
+
             let is_orphan = match zombie {
                 Zombie::Known(pid) if processes.is_command(pid) => false,
                 // A library's child, such as a `credential_process`, is in the worker's own group.
@@ -52,6 +54,7 @@ pub(crate) async fn reap_orphans(processes: Arc<Processes>) {
                 }
             }
         }
+
         exits.recv().await;
     }
 }
