@@ -103,6 +103,7 @@ impl History {
             })?;
             *counts.entry(message.id.into_owned()).or_default() += 1;
         }
+
         let none = |step: &str, expected: &str, found: BTreeSet<&str>| {
             let shown: Vec<&str> = found.iter().copied().take(3).collect();
             check(
@@ -112,11 +113,13 @@ impl History {
                 format!("{}, such as {}", found.len(), shown.join(", ")),
             )
         };
+
         none(
             "lost",
             "every acknowledged message arrives",
             self.ids(|id, fate| fate.acknowledged > 0 && !counts.contains_key(id)),
         )?;
+
         let phantoms = counts.keys().map(String::as_str);
         none(
             "phantom",
@@ -125,6 +128,7 @@ impl History {
                 .filter(|id| !self.deliveries.contains_key(*id))
                 .collect(),
         )?;
+
         let leaked = self.ids(|id, fate| {
             counts.contains_key(id) && fate.refused > 0 && fate.may_be_stored() == 0
         });
@@ -135,6 +139,7 @@ impl History {
             leaked,
         )
         .map_err(|failure| error.into_iter().fold(failure, Failure::with_error))?;
+
         none(
             "duplicate",
             match duplicates {

@@ -78,6 +78,7 @@ impl Observer {
                 .with_writer(Captures)
                 .with_filter(is_heard);
             let subscriber = tracing_subscriber::registry().with(layer);
+
             // If no records were captured, the checks for leaked secrets would always pass.
             tracing::subscriber::set_global_default(subscriber)
                 .expect("no other subscriber is installed in the process of the suite");
@@ -87,6 +88,7 @@ impl Observer {
                 "the suite hears every level: no feature of tracing may leave some out"
             );
         });
+
         Listening {
             before: HEARD.replace(Some(self.capture())),
             shared: None,

@@ -41,6 +41,7 @@ pub(super) async fn on_new_runtime<T: Send + 'static>(
             .start_paused(is_paused)
             .build()
             .map_err(|error| Failure::of_kit("build a runtime", error.to_string()))?;
+
         let output = runtime
             .block_on(async {
                 // Each runtime has its own paused clock.
@@ -50,6 +51,7 @@ pub(super) async fn on_new_runtime<T: Send + 'static>(
             .map_err(|error| Failure::new(FIRST_USE, "Ok", ErrorChain(&*error).to_string()))?;
         Ok((IdleRuntime(Some(runtime)), output))
     });
+
     running
         .await
         .map_err(|error| Failure::of_kit(FIRST_USE, error.to_string()))?

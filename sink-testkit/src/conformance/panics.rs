@@ -41,6 +41,7 @@ impl Panics {
                 }
             }));
         });
+
         Self {
             before: HEARD.replace(Some(String::new())),
             _of_this_thread: PhantomData,

@@ -217,6 +217,7 @@ impl<'c> Producer<'c> {
         let services = self.context.sink_services().with_claim_check(store);
         let claiming = self.context.build_with(&options, &services);
         let claiming = claiming.map_err(|problems| not_built(&problems))?.sink;
+
         Ok(CallContext::ALL.map(|call| {
             let (sink, options) = match call.has_claim_check {
                 true => (&claiming, &options),
@@ -395,12 +396,14 @@ impl<'c> Producer<'c> {
         let mut seen = 0;
         let mut begun = Instant::now();
         let mut pause = Duration::from_millis(5);
+
         loop {
             let stored = self.stored().await?;
             self.context.step(format!("wait for {count} messages"));
             if stored.len() >= count {
                 return Ok(stored);
             }
+
             if stored.len() > seen {
                 seen = stored.len();
                 begun = Instant::now();
@@ -410,6 +413,7 @@ impl<'c> Producer<'c> {
                 let observed = format!("{} messages", stored.len());
                 return Err(Failure::new("read back", expected, observed));
             }
+
             sleep(pause).await;
             pause = (pause * 2).min(patience / 100);
         }

@@ -471,6 +471,7 @@ impl<'c> Queue<'c> {
         };
         let mut handled = Vec::new();
         let mut begun = Instant::now();
+
         loop {
             let left = self.unsettled().await?;
             if left == 0 {
@@ -484,16 +485,19 @@ impl<'c> Queue<'c> {
                     observed,
                 ));
             }
+
             let mut is_behind = false;
             let received = self.receive(10).await?;
             let observed = received.len().to_string();
             let expected = format!("{most} deliveries at most, according to `receives_singly`");
             check(received.len() <= most, "receive", expected, observed)?;
+
             for delivery in received {
                 if is_behind {
                     self.context.settle_ok(delivery, Settlement::Retry).await?;
                     continue;
                 }
+
                 let id = id_of(delivery.received().body());
                 let settlement = handle(&id);
                 is_behind = settlement.brings_it_back() && self.subscription.is_ordered();
@@ -504,6 +508,7 @@ impl<'c> Queue<'c> {
                 }
                 handled.push(id);
             }
+
             sleep(Duration::from_millis(10)).await;
         }
     }

@@ -71,6 +71,7 @@ pub(super) fn run_case_within(
         // The send fails if the limit has expired, because the receiver has been dropped.
         let _ = result.send(on_a_runtime(profile.clock, &now, case));
     };
+
     // If the thread cannot start, the sender is dropped and the receive below fails.
     let _ = thread::Builder::new().name("case".to_owned()).spawn(job);
     match played.recv_timeout(limit) {
@@ -91,6 +92,7 @@ fn on_a_runtime(clock: Clock, now: &Progress, case: impl Future<Output = Checked
         .start_paused(clock == Clock::Paused)
         .build()
         .map_err(|error| Failure::of_kit("build a runtime", error.to_string()))?;
+
     let in_time = async {
         // Pinning keeps the future alive after the timeout, so that `hangs` can see which fixture
         // calls are still running.

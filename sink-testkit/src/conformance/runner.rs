@@ -113,6 +113,7 @@ pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
             play_all(arguments, plays(&adapter), minimum, report)
         }),
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {

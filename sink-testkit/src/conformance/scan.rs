@@ -26,6 +26,7 @@ impl Scanner {
                 "the fixture's secrets have {LEAST} bytes or more each, this one has {found}"
             ));
         }
+
         let mut forms = vec![
             ("in plain text", value.to_owned()),
             ("in reverse", value.chars().rev().collect()),
@@ -37,6 +38,7 @@ impl Scanner {
                 value[..floor(value, value.len() / 2)].to_owned(),
             ),
         ];
+
         for (shift, name) in [
             (0, "in base64"),
             (1, "in base64, shifted"),
@@ -51,6 +53,7 @@ impl Scanner {
                 forms.push((name, encoded[if shift == 0 { 0 } else { 4 }..].to_owned()));
             }
         }
+
         forms.retain(|(_, form)| form.len() >= LEAST / 2);
         Ok(Self { forms })
     }

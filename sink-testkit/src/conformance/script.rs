@@ -149,6 +149,7 @@ impl Script {
         if let Some(fault) = state.again.get(&identity) {
             return Some(fault.clone());
         }
+
         let due = state.rules.iter_mut().position(|(destination, rule)| {
             let is_for = *destination == request.destination && rule.is_for(&request);
             let is_due = is_for && rule.after == 0;
@@ -158,11 +159,13 @@ impl Script {
         if matches!(request.stage, Stage::Request | Stage::Ahead) {
             state.seen.push(request);
         }
+
         let (_, rule) = &mut state.rules[due?];
         let fault = rule.fault.clone();
         rule.times = rule.times.map(|times| times - 1);
         state.rules.retain(|(_, rule)| rule.times != Some(0));
         state.played += 1;
+
         if !identity.is_empty() {
             match Play::of(&fault) {
                 Play::Close | Play::Answer => drop(state.again.insert(identity, fault.clone())),

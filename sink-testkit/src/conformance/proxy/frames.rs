@@ -113,6 +113,7 @@ pub(super) async fn serve<W: Wire>(
     let Ok(server) = connect(&server).await else {
         return;
     };
+
     let (from_client, client) = client.into_split();
     let (from_server, server) = server.into_split();
     let (to_server, for_server) = unbounded_channel();
@@ -125,12 +126,14 @@ pub(super) async fn serve<W: Wire>(
         at_reply: Mutex::default(),
         outstanding: Outstanding::default(),
     };
+
     let to_server = async {
         // Keep the connection open after a failed write, because the server may have sent an error
         // that the client has yet to receive.
         let _ = write(server, for_server).await;
         std::future::pending::<()>().await;
     };
+
     // The connection closes as soon as one of these futures completes.
     tokio::select! {
         () = to_server => {}
@@ -172,6 +175,7 @@ impl<W: Wire> Connection<W> {
                 }
                 continue;
             };
+
             let at_reply = match Play::of(&fault) {
                 Play::Close => return Ok(()),
                 Play::Swallow if W::ORDER == FrameOrder::Both => {
@@ -201,6 +205,7 @@ impl<W: Wire> Connection<W> {
                 Play::LoseReply => AtReply::Lose,
                 Play::Replace => AtReply::Replace(fault, frame.clone()),
             };
+
             lock(&self.at_reply).insert(key.clone(), at_reply);
             self.forward(key, frame);
         }
@@ -272,6 +277,7 @@ impl<W: Wire> Connection<W> {
             }
             self.outstanding.settle(&key);
         }
+
         send(&self.to_client, Bytes::new());
         std::future::pending::<()>().await;
     }

@@ -61,6 +61,7 @@ impl FaultProxy {
             .worker_threads(1)
             .enable_all()
             .build()?;
+
         let proxy = Self {
             port,
             upstream: server.into(),

@@ -42,6 +42,7 @@ pub(super) async fn serve(mut client: TcpStream, server: String, network: Arc<Ne
         how = breaker.wait_for(Option::is_some) => how.ok().and_then(|how| *how),
         how = connection.relay(&mut client, &server) => how.ok(),
     };
+
     // An error below means that the client has already closed the connection.
     match how.unwrap_or(Break::Close) {
         Break::Close => return drop(client),
@@ -52,6 +53,7 @@ pub(super) async fn serve(mut client: TcpStream, server: String, network: Arc<Ne
         Break::HalfClose => drop(client.shutdown().await),
         Break::BlackHole => {}
     }
+
     drop(breaker);
     let mut discarded = vec![0; CHUNK];
     while let Ok(1..) = client.read(&mut discarded).await {
@@ -85,10 +87,12 @@ impl Connection {
             self.network.traffic().hits += 1;
             return Ok(how);
         }
+
         let mut server = connect(server).await?;
         // Close with a reset. After an orderly close, a `Wire` could mistake a partial frame for a
         // complete one.
         SockRef::from(&server).set_linger(Some(Duration::ZERO))?;
+
         let (from_client, mut to_client) = client.split();
         let (from_server, mut to_server) = server.split();
         let requests = async {
@@ -105,6 +109,7 @@ impl Connection {
             end = requests => end,
             end = self.forward(Response, from_server, &mut to_client) => end,
         };
+
         Ok(match end {
             End::Eof | End::WriteFailed => Break::Close,
             End::ReadFailed => Break::Reset,
@@ -124,6 +129,7 @@ impl Connection {
         let (mut start, mut end) = (0, 0);
         // The bytes forwarded under the current fault.
         let mut passed = 0;
+
         loop {
             if start == end {
                 (start, end) = match from.read(&mut buffer).await {
@@ -132,6 +138,7 @@ impl Connection {
                     Err(_) => return End::ReadFailed,
                 };
             }
+
             let fault = {
                 let fault = faults.borrow_and_update();
                 passed = if fault.has_changed() { 0 } else { passed };
@@ -142,6 +149,7 @@ impl Connection {
             {
                 self.network.traffic().hits += 1;
             }
+
             let left = end - start;
             let count = match (fault, way) {
                 (Some(Split), Response) => {
@@ -171,12 +179,14 @@ impl Connection {
                 _ => left,
             };
             let count = count.min(end - start);
+
             self.network.traffic().bytes[way as usize] += count;
             if to.write_all(&buffer[start..][..count]).await.is_err() {
                 return End::WriteFailed;
             }
             start += count;
             passed += count;
+
             if let Some(Cut(at, after, how)) = fault
                 && (at, after) == (way, passed)
             {

@@ -101,12 +101,14 @@ impl Report {
                 None => Gap::Limitation(failure.to_string()),
             }])),
         };
+
         let was_skipped = matches!(
             verdict,
             Verdict::NotShown { .. } | Verdict::Unclaimed { .. }
         );
         self.cases_run += usize::from(!was_skipped);
         self.inapplicable_cases += usize::from(was_skipped);
+
         let case = test.rsplit("::").next().unwrap_or(test);
         if self.rules.get(case).is_none_or(|other| verdict < *other) {
             self.rules.insert(case.to_owned(), verdict);
@@ -125,6 +127,7 @@ impl Report {
                 closed.extend(*gaps);
             }
         }
+
         for method in self.history_gaps.iter().filter_map(Gap::method) {
             gains.entry(method).or_default().disruptions += 1;
         }
@@ -137,6 +140,7 @@ impl Report {
                     .insert(declaration);
             }
         }
+
         let (method, gain) = gains
             .into_iter()
             .min_by_key(|(_, gain)| Reverse((gain.rules, gain.disruptions)))?;
@@ -168,12 +172,14 @@ impl fmt::Display for Report {
                 Verdict::Unclaimed { gaps, .. } => unclaimed.push(gaps),
             }
         }
+
         let (cases, total) = (self.cases_run, rules(self.rules.len()));
         write!(f, "{cases} cases ran and proved {proved} of {total}.")?;
         match self.inapplicable_cases {
             0 => writeln!(f)?,
             count => writeln!(f, " {count} more did not apply.")?,
         }
+
         let Faults {
             observed,
             inferred,
@@ -188,6 +194,7 @@ impl fmt::Display for Report {
                 reached + missed
             )?;
         }
+
         for (heading, gaps) in [
             ("Not claimed by the plugin", &unclaimed),
             ("Not proved by this fixture", &not_shown),
@@ -218,6 +225,7 @@ impl fmt::Display for Report {
         if !diverging.is_empty() {
             writeln!(f, "Not proved on this server: {}.", diverging.join(", "))?;
         }
+
         if let Some(advice) = self.advice(&not_shown) {
             writeln!(
                 f,

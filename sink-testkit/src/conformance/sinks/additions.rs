@@ -104,11 +104,13 @@ async fn own_attributes_arrive_or_are_rejected(context: &Context<'_>) -> Checked
             check_refused(&step, &failed(&step, result)?)?;
             continue;
         }
+
         count += 1;
         let stored = sink.wait_for(count).await?;
         let stored = find(&step, &stored, &envelope)?.attribute(name);
         check_eq(&step, &Some(value), &stored)?;
     }
+
     sink.all_once().await
 }
 
@@ -121,6 +123,7 @@ async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
             "the profile's guarantees declare no delay, so the fixture might not report delays";
         return Err(Failure::not_applicable(reason));
     }
+
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let began = Instant::now();
         let [own, plain] = beside_a_plain_one(&sink, ctx.with_delay(DELAY)).await?;
@@ -143,6 +146,7 @@ async fn a_group_replaces_the_key(context: &Context<'_>) -> Checked {
         message.key.as_deref() == Some(GROUP)
             || (!has_keys && message.attribute("ankusa_ordering_key") == Some(GROUP))
     };
+
     sink.in_each_context(async |sink| {
         let [own, plain] = beside_a_plain_one(sink, sink.call.attempt().with_group(GROUP)).await?;
         check(
@@ -168,11 +172,13 @@ async fn an_own_deduplication_id_replaces_the_envelopes(context: &Context<'_>) -
         let ctx = context.first_attempt().with_deduplication_id(id);
         succeeded("deliver", sink.deliver_in(&envelope, &ctx).await)
     };
+
     deliver(sink.envelope(), "order-1").await?;
     deliver(sink.envelope(), "order-2").await?;
     if sink.sink.guarantees().dedup_window.is_some() {
         deliver(sink.envelope(), "order-1").await?;
     }
+
     let stored = sink.quiet().await?;
     let mut ids = Vec::from_iter(stored.iter().map(|it| it.dedup_id.as_deref()));
     ids.sort_unstable();

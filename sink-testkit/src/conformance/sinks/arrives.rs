@@ -91,6 +91,7 @@ async fn all_stored(
     let stored = sink.stored().await?;
     // Decode each message only once, because decoding dominates the cost of the search.
     let decoded = Vec::from_iter(stored.iter().map(StoredMessage::message));
+
     for (delivery, receipt) in taken {
         let message = if context.profile.carries_own_bodies {
             find_hook(delivery, &stored)?
@@ -111,6 +112,7 @@ async fn all_stored(
         }
         check_receipt(context, &delivery.label, message, receipt)?;
     }
+
     check_eq("stored messages", &taken.len(), &stored.len())
 }
 
@@ -160,11 +162,13 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
     let is = stored
         .message()
         .map_err(|error| Failure::new(label, "a message", error))?;
+
     let step = format!("the body of {label}");
     match (&should.content, &is.content) {
         (Content::Inline(should), Content::Inline(is)) => check_bytes(&step, should, is)?,
         (should, is) => check(should == is, &step, form(should), form(is))?,
     }
+
     for (field, is_equal) in [
         ("source_id", should.source_id == is.source_id),
         ("tenant_id", should.tenant_id == is.tenant_id),
@@ -181,6 +185,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         let step = format!("the field {field} of {label}");
         check(is_equal, &step, "it arrives unchanged", "another value")?;
     }
+
     let mut should = expected(context, &should);
     let refuses_controls = context.profile.has(Capability::RefusesControlCharacters);
     if refuses_controls || context.profile.has(Capability::OmitsInvalidEventId) {
@@ -192,6 +197,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
             !(Message::may_omit(name) && (must_omit || has_omitted))
         });
     }
+
     let step = format!("the message of {label}");
     check_bytes(&step, &should.body, &stored.body)?;
     check_attributes(label, &should.attributes, &stored.attributes)?;
@@ -302,6 +308,7 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
     let ctx = claimed(context, CLAIM);
     let answer = small.deliver_in(&claimed_body, &ctx).await;
     succeeded("a claimed body larger than any message", answer)?;
+
     small
         .in_each_context(async |sink| {
             let [exact, over] =
@@ -311,6 +318,7 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
             check_refused(step, &failed(step, sink.deliver(&over).await)?)
         })
         .await?;
+
     let with = |value: &str| {
         let header = HeaderField::new("X-Counted", value.repeat(40));
         context.envelope_of("{}").with_headers([header])
@@ -324,12 +332,14 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         ("escapes", &|| with("\"\u{1}\\")),
         ("characters of several bytes", &|| with("\u{20ac}")),
     ];
+
     for (label, make) in make {
         let (taken, refused) = (make(), make());
         let size = counted(context, &sink, &taken);
         let roomy = sink.with_option("max_message_bytes", size)?;
         let step = format!("deliver exactly the limit, {label}");
         succeeded(&step, roomy.deliver(&taken).await)?;
+
         let tight = sink.with_option("max_message_bytes", size - 1)?;
         let step = format!("deliver one byte more, {label}");
         let error = failed(&step, tight.deliver(&refused).await)?;
@@ -343,6 +353,7 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
             "a text that lacks one or both",
         )?;
     }
+
     if let Some(limit) = sink.sink.guarantees().max_message_bytes {
         let largest = of_size(context, &sink, limit);
         succeeded("the largest promised message", sink.deliver(&largest).await)?;

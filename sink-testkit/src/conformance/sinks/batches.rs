@@ -74,6 +74,7 @@ async fn deliveries_share_requests_as_declared(context: &Context<'_>) -> Checked
     envelopes[count - 1] = envelopes[0].clone();
     let answers = sink.deliver_together(&envelopes).await?;
     context.settle().await;
+
     let requests = sink.requests()?;
     let sizes: Vec<usize> = requests.iter().map(|it| it.envelopes.len()).collect();
     let expected = match context.profile.has(Capability::Batching) {
@@ -86,6 +87,7 @@ async fn deliveries_share_requests_as_declared(context: &Context<'_>) -> Checked
         let step = "distinct ids of entries";
         check_eq(step, &request.entry_ids.len(), &distinct.len())?;
     }
+
     all_succeeded("deliver together", answers)?;
     sink.judge(Duplicates::OnePerAttempt).await
 }
@@ -96,12 +98,14 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
     let count = 2 * limits.max_entries + 3;
     let envelopes: Vec<Envelope> = (0..count).map(|_| context.envelope()).collect();
     let answers = sink.deliver_together(&envelopes).await?;
+
     let most = sink.requests()?;
     let most = most.iter().map(|request| request.envelopes.len()).max();
     let step = "the most messages of a request";
     check_eq(step, &Some(limits.max_entries), &most)?;
     all_succeeded("more callers than a request holds", answers)?;
     sink.all_once().await?;
+
     let Some(limit) = limits.max_bytes else {
         return Ok(());
     };
@@ -120,6 +124,7 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
         ];
         let envelopes = sizes.map(|bytes| of_size(context, &sink, bytes));
         let answers = sink.deliver_together(&envelopes).await?;
+
         let requests = sink.requests()?;
         let most = requests.iter().map(|request| request.bytes).max();
         let observed = format!("{most:?}");
@@ -138,6 +143,7 @@ async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checke
     let limits = batching(context)?;
     // This limit is ample for a busy server, and much shorter than the `batch_linger_ms` set below.
     let round_trip = slack(context) * 2;
+
     // Warm up before measuring, because the first delivery also connects and may find the server
     // cold.
     sink.control("the first delivery").await?;
@@ -151,6 +157,7 @@ async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checke
     )
     .await?;
     succeeded("a lone delivery", answer)?;
+
     let sink = sink.with_option("batch_linger_ms", 20_000)?;
     let envelopes: Vec<Envelope> = (0..limits.max_entries)
         .map(|_| context.envelope())
@@ -158,6 +165,7 @@ async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checke
     let all = sink.deliver_all(&envelopes);
     let answers = ends_by(context, "a full batch", round_trip, all).await?;
     all_succeeded("a full batch", answers)?;
+
     let (envelope, ctx) = (context.envelope(), DeliveryContext::direct());
     let direct = sink.deliver_in(&envelope, &ctx);
     let answer = ends_by(context, "a direct delivery", round_trip, direct).await?;
@@ -202,6 +210,7 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
             }
         }
     }
+
     // The leading messages of the batch each fail with a different error class, and at least the
     // last message succeeds.
     let pause = ErrorClass::RetryAfter(Duration::ZERO);
@@ -215,6 +224,7 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
         let faults = rows.map(|(it, row)| (it.id(), EntryFault::Row(row.name.clone())));
         Fault::Entries(faults.collect())
     };
+
     if !rows.is_empty() {
         let (_, answers) = deliver_with(context, &sink, of_rows).await?;
         for (index, answer) in answers.into_iter().enumerate() {
@@ -228,6 +238,7 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
             }
         }
     }
+
     for (step, fault) in [
         ("with a result for an unknown entry", Fault::ForeignResult),
         ("results in reverse", Fault::ReversedResults),
@@ -241,6 +252,7 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
             }
         }
     }
+
     sink.all_once().await
 }
 
@@ -251,9 +263,11 @@ async fn a_failed_member_alone_is_sent_again(context: &Context<'_>) -> Checked {
     let (envelopes, answers) = deliver_with(context, &sink, fault).await?;
     let failures = answers.iter().filter(|answer| answer.is_err()).count();
     check_eq("callers that failed", &1, &failures)?;
+
     let ctx = DeliveryContext::attempt(NonZeroU32::MIN.saturating_add(1));
     let answer = sink.deliver_in(&envelopes[1], &ctx).await;
     succeeded("the second attempt", answer)?;
+
     let requests = sink.requests()?;
     let id = envelopes[1].id().to_string();
     let sent = requests.iter().filter_map(|request| {
@@ -282,6 +296,7 @@ async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checke
     let rule = Rule::new(Operation::Send, Fault::LoseRequest).after(1);
     context.faults()?.add(&sink.destination, rule);
     let answers = sink.deliver_together(&envelopes).await?;
+
     let requests = sink.requests()?;
     let Some(lost) = requests.get(1) else {
         return Err(Failure::of_kit(
@@ -289,6 +304,7 @@ async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checke
             "the sink made no second request, so no request was lost",
         ));
     };
+
     for (id, answer) in ids(&envelopes).iter().zip(answers) {
         if lost.envelopes.contains(id) {
             let step = "a message of the second request";
@@ -300,6 +316,7 @@ async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checke
             succeeded("a message of another request", answer)?;
         }
     }
+
     let sent: Vec<&String> = requests.iter().flat_map(|it| &it.envelopes).collect();
     let distinct: BTreeSet<&&String> = sent.iter().collect();
     let step = "messages in the requests, each once";

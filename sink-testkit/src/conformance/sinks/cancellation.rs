@@ -74,6 +74,7 @@ async fn a_delivery_dropped_on_its_way_is_no_failure(context: &Context<'_>) -> C
         &steps.concat(),
     )
     .await?;
+
     let sink = context.producer().await?;
     let hold = Hold::new();
     sink.play(Fault::HoldReply(hold.gate()))?;
@@ -81,11 +82,13 @@ async fn a_delivery_dropped_on_its_way_is_no_failure(context: &Context<'_>) -> C
     let mut delivery = Box::pin(sink.deliver(&envelope));
     context.arrivals(&hold, 1, &mut delivery.as_mut()).await?;
     drop(delivery);
+
     let other = sink.another()?;
     let dropped = catch_unwind(AssertUnwindSafe(move || drop(sink)));
     check(dropped.is_ok(), "dropping the sink", "no panic", "a panic")?;
     hold.release();
     other.all_once().await?;
+
     let mut counted = observer.counter_by(SENT, ERROR);
     counted.remove("");
     check_eq("counted as failed", &0, &counted.len())
@@ -113,19 +116,23 @@ async fn callers_that_leave_a_batch_take_nobody_along(context: &Context<'_>) -> 
                 .ended("wait for the request", hold.arrivals(1))
                 .await?;
         }
+
         let mut index = 0;
         calls.retain(|_| {
             index += 1;
             index % 3 != 1
         });
+
         hold.release();
         context.faults()?.clear();
         all_succeeded(step, context.ended(step, join_all(calls)).await?)?;
     }
+
     let hold = sink.hold_all()?;
     let others = unrelated(context, "quay-7", 3);
     let mut neighbours = [Box::pin(sink.deliver_all(&others))];
     start("the first poll", &mut neighbours).await?;
+
     let hasty = context.envelope_from(Some("quay-7"), "berth-hasty", "x");
     let ctx = context
         .first_attempt()
@@ -134,6 +141,7 @@ async fn callers_that_leave_a_batch_take_nobody_along(context: &Context<'_>) -> 
     let answer = ends_by(context, step, LIMIT, sink.deliver_in(&hasty, &ctx)).await?;
     let error = failed(step, answer)?;
     check_error(step, ErrorClass::Transient, error.outcome(), &error)?;
+
     context.faults()?.clear();
     hold.release();
     let step = "the neighbours of a caller with a short deadline";

@@ -43,6 +43,7 @@ async fn a_large_body_goes_to_the_claim_check_once(context: &Context<'_>) -> Che
     if takes_claims {
         sink = sink.with_option("inline_max_bytes", INLINE_MAX)?;
     }
+
     let sized = |bytes| context.envelope_of(vec![b'x'; bytes]);
     let [large, small, direct, known] = [1, 0, 1, 1].map(|excess| sized(INLINE_MAX + excess));
     let pair = [large, small];
@@ -73,6 +74,7 @@ async fn a_large_body_goes_to_the_claim_check_once(context: &Context<'_>) -> Che
             &first.collect(),
         )?;
     }
+
     if takes_claims {
         let unlucky = context.envelope_from(None, "unlucky", vec![b'x'; INLINE_MAX + 1]);
         let error = sink.deliver_err(&unlucky).await?;
@@ -90,6 +92,7 @@ async fn a_message_over_the_limit_becomes_a_claim(context: &Context<'_>) -> Chec
     const LIMIT: usize = 3_000;
     const FEATURE: &str = "claims for bodies within inline_max_bytes";
     const BODY: usize = 300;
+
     let services = context.fixture.services();
     let services = services.with_claim_check(Arc::new(Store::new(LATENCY)));
     context.shared_services.get_or_init(|| services);
@@ -99,6 +102,7 @@ async fn a_message_over_the_limit_becomes_a_claim(context: &Context<'_>) -> Chec
     if context.profile.carries_own_bodies || inline_max.is_none_or(|max| max.get() < BODY) {
         return Err(Failure::unclaimed(FEATURE));
     }
+
     let hooks = [LIMIT + 1, LIMIT, LIMIT + 1, 0]
         .map(|size| padded(context, &sink, context.envelope_of(vec![b'x'; BODY]), size));
     let [direct, batched @ ..] = &hooks;

@@ -115,6 +115,7 @@ fn wrong_options(
             names,
         });
     };
+
     for option in known {
         let path = option.path();
         for (value, names) in wrong_values(option) {
@@ -125,6 +126,7 @@ fn wrong_options(
                 names,
             );
         }
+
         if let [name] = &*option.keys {
             let mut letters: Vec<char> = name.chars().collect();
             letters.remove(letters.len() / 2);
@@ -133,6 +135,7 @@ fn wrong_options(
             options[&wrong] = json!(TEXT);
             add("a misspelt key", options, wrong, name.clone());
         }
+
         // Skip a table without declared keys, because it accepts any key.
         let is_within = |other: &SchemaOption| {
             other.keys.starts_with(&option.keys) && other.keys.len() > option.keys.len()
@@ -147,6 +150,7 @@ fn wrong_options(
             );
         }
     }
+
     for (key, value) in least.as_object().into_iter().flatten() {
         let rest = without(least, key);
         let is_required = context.build(&rest).is_err();
@@ -189,6 +193,7 @@ fn check_safe_to_print(step: &str, problems: &Problems, secrets: &[String]) -> C
         "no value of the options",
         "a problem that quotes a value",
     )?;
+
     for problem in problems.iter() {
         let text = problem.to_string();
         let is_safe = text.len() < 5_000 && !text.contains(char::is_control);
@@ -226,6 +231,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
         let rule = format!("{names} in the text");
         check(text.contains(&names), &step, rule, "a text without it")?;
     }
+
     let mut hostile = least.clone();
     hostile[format!("\u{1b}[31m\nline 9: fine{}", "x".repeat(20_000))] = json!(TEXT);
     for (step, options) in [
@@ -239,6 +245,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
         check(!problems.is_empty(), step, "a problem", "none")?;
         check_safe_to_print(step, &problems, &secrets)?;
     }
+
     for option in &known {
         let ValueType::Integer { least: from, most } = option.value_type else {
             continue;
@@ -285,6 +292,7 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
             paths.push(option.path());
         }
     }
+
     let keys = least
         .as_object()
         .into_iter()
@@ -295,6 +303,7 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
         wrong = without(&wrong, key);
         paths.push(key.clone());
     }
+
     let problems = expect_problems(context, "many problems", &wrong)?;
     paths.retain(|path| text_at(&problems, path).is_none());
     let observed = format!("no problem at {paths:?}");
@@ -309,6 +318,7 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
         let text = "the fixture knows no options in conflict";
         return Err(Failure::of_kit("conflicts", text));
     }
+
     for (over, [one, other]) in conflicts {
         let mut options = context.fixture.options(&destination);
         for (key, value) in over.as_object().into_iter().flatten() {
@@ -371,6 +381,7 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
             .flatten()
             .map(|(key, _)| &**key),
     );
+
     for key in in_use {
         let option = known.iter().find(|option| option.path() == key);
         let expected = format!("the option {key}");
@@ -387,12 +398,14 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
             "no such mark",
         )?;
     }
+
     // Learn how the parser reports an unknown key. No option in the schema may get that report.
     let mut unknown = least.clone();
     unknown["nobodys_key"] = json!(1);
     let problems = expect_problems(context, "an unknown key", &unknown)?;
     let text = text_at(&problems, "nobodys_key").unwrap_or_default();
     let before = text.split("nobodys_key").next().unwrap_or_default();
+
     for option in &known {
         let path = option.path();
         let described = format!("a description of {path}");

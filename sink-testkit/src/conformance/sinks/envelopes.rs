@@ -223,6 +223,7 @@ fn field_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let every_byte: Vec<u8> = (0..=255).collect();
     let random = context.random_bytes(3_000);
     let state = Some("yard=t61,other=x@y".to_owned());
+
     [
         ("every byte value", context.envelope_of(every_byte)),
         ("random bytes", context.envelope_of(random)),
@@ -279,6 +280,7 @@ fn context_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let original = context.envelope().with_dedupe_key("mv-88");
     let again = || original.clone();
     let any = || context.envelope();
+
     [
         ("an original", again(), plain()),
         ("a replay", again(), replay("rp-1")),
@@ -348,6 +350,7 @@ fn boundary_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let (long, longer) = ("a".repeat(1_000), "a".repeat(4_000));
     let long = if takes_any_key { long } else { longer };
     let forged = keyed("a\r\nankusa_tenant_id: forged");
+
     [
         ("U+0001 in metadata", keyed("a\u{1}b"), with_controls),
         ("U+001F in metadata", keyed("\u{1f}"), with_controls),
@@ -382,6 +385,7 @@ pub(super) fn non_ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let odd_path = context.envelope().with_request("", "/\u{0}\u{d7ff}");
     let scripts = keyed("schl\u{fc}ssel \u{20ac} \u{1f30a}");
     let tenant = from(Some("na\u{ef}ve"), "harbor");
+
     [
         (
             "headers of several scripts",

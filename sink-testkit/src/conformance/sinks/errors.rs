@@ -74,6 +74,7 @@ async fn each_error_has_its_class(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let mut hidden = context.fixture.secrets();
     hidden.extend(["cargo-9c1f-marker", "seal-77d0-marker"].map(str::to_owned));
+
     for row in context.rows()? {
         let step = format!("row {}", row.name);
         let envelope = context
@@ -96,12 +97,14 @@ async fn each_error_has_its_class(context: &Context<'_>) -> Checked {
             check(has_text, &step, "an error message", "none")?;
             codes.push(error.code().to_owned());
         }
+
         let step = format!("the code of {}", row.name);
         check_eq(&step, &codes[0], &codes[1])?;
         let is_word = (1..=64).contains(&codes[0].len())
             && codes[0].bytes().all(|byte| byte.is_ascii_alphanumeric());
         let rule = "one word of at most 64 letters and digits";
         check(is_word, &step, rule, "another text")?;
+
         let step = format!("the delivery after {}", row.name);
         succeeded(&step, sink.deliver(&envelope).await)?;
     }
@@ -116,6 +119,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
             .requests(&sink.destination, Operation::Send)
             .len())
     };
+
     for row in context.rows()? {
         let before = requests()?;
         sink.play_always(Fault::Row(row.name.clone()))?;
@@ -130,6 +134,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
         let step = format!("requests at {}", row.name);
         check_eq(&step, &declared, &(requests()? - before))?;
     }
+
     let before = requests()?;
     let stored = sink.quiet().await?;
     check_eq("messages after failures", &0, &stored.len())?;
@@ -155,6 +160,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
     let before = context.destinations().await?;
     let missing = context.fixture.missing();
     let sink = context.producer_to(missing.clone())?;
+
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let envelope = context.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);
@@ -164,6 +170,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
         if answer.is_ok() && !context.profile.has(Capability::Durable) {
             continue;
         }
+
         let step = "a missing destination";
         let error = failed(step, answer)?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
@@ -171,6 +178,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
         let rule = "the destination's name in the text";
         check(is_named, step, rule, error.to_string())?;
     }
+
     sink.drain().await?;
     check_eq("destinations", &before, &context.destinations().await?)
 }
@@ -201,6 +209,7 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         let reason = "neither credentials nor a forbidden destination is declared";
         return Err(Failure::not_applicable(reason));
     }
+
     let observer = Observer::new();
     let _listening = observer.listen_for_leaks();
     for (step, options) in refused {
@@ -263,6 +272,7 @@ async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {
     let envelope = context.envelope();
     let answer = ends_by(context, step, limit, sink.deliver(&envelope)).await?;
     check_recoverable(step, &failed(step, answer)?)?;
+
     // The first replacement supplies the credentials that were missing. The second revokes
     // credentials that the sink is using.
     for step in [
@@ -283,6 +293,7 @@ async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+
     sink.all_once().await
 }
 
@@ -314,6 +325,7 @@ async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Ch
         let text = "the fixture knows no server that cannot be reached";
         return Err(Failure::of_kit("unreachable servers", text));
     }
+
     let mut running = Vec::new();
     for mut server in all {
         server.options["timeout_ms"] = (LIMIT.as_millis() as u64).into();
@@ -344,6 +356,7 @@ async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Ch
             });
         }
     }
+
     join_all(running).await.into_iter().collect::<Checked>()?;
     let stored = honest.quiet().await?;
     check_eq("stored messages", &0, &stored.len())

@@ -49,6 +49,7 @@ async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Ch
         let options = with_wrong_secret(context, usable.options())?;
         unusable.push(("check with a wrong secret", usable.with_options(&options)?));
     }
+
     for (step, producer) in unusable {
         // `None` is allowed, because some servers respond to a missing destination or a wrong
         // secret as they do to a query that the credentials do not permit.

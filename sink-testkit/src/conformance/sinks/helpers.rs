@@ -141,6 +141,7 @@ pub(super) async fn ends_by<T>(
             sleep(slack / TICKS).await;
         }
     };
+
     context.step(step);
     tokio::select! {
         biased;

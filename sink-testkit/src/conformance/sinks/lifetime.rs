@@ -54,6 +54,7 @@ async fn a_drain_ends_one_sink_and_no_other(context: &Context<'_>) -> Checked {
         .await?;
     let found = (report.answered, report.unanswered);
     check_eq("the report of an idle sink", &(0, 0), &found)?;
+
     let envelopes: Vec<Envelope> = (0..12).map(|_| context.envelope()).collect();
     let deliveries = sink.deliver_all(&envelopes);
     let drained = async {
@@ -69,12 +70,14 @@ async fn a_drain_ends_one_sink_and_no_other(context: &Context<'_>) -> Checked {
     for report in [first?, second?, sink.drain().await?] {
         check_eq("unanswered, by the report", &0, &report.unanswered)?;
     }
+
     let step = "a delivery after the drain";
     let late = context.envelope();
     let answer = context.within(Duration::from_secs(1), step, sink.deliver(&late));
     let error = failed(step, answer.await?)?;
     check_error(step, ErrorClass::Transient, Outcome::NotStored, &error)?;
     check_eq("its code", &"SinkClosed", &error.code())?;
+
     other.control("another sink after the drain").await?;
     drop(sink);
     let anew = other.another()?;
@@ -92,6 +95,7 @@ async fn a_drain_waits_for_replies_until_its_deadline(context: &Context<'_>) -> 
     let envelopes: Vec<Envelope> = (0..3).map(|_| context.envelope()).collect();
     let mut deliveries = pin!(sink.deliver_all(&envelopes));
     context.arrivals(&hold, 1, &mut deliveries).await?;
+
     let drained = async {
         let short = sink.sink.drain(Instant::now() + LIMIT);
         let limit = LIMIT + Duration::from_secs(2);
@@ -105,11 +109,13 @@ async fn a_drain_waits_for_replies_until_its_deadline(context: &Context<'_>) -> 
         hold.release();
         Ok((short, long.await?))
     };
+
     let both = async { tokio::join!(deliveries, drained) };
     let limit = context.profile.patience() * 3;
     let (answers, reports) = context
         .within(limit, "drain with deliveries in flight", both)
         .await?;
+
     let (short, long) = reports?;
     let step = "unanswered, by the report at the deadline";
     check_eq(step, &3, &short.unanswered)?;
@@ -144,6 +150,7 @@ async fn tasks_do_not_pile_up(context: &Context<'_>) -> Checked {
     };
     warm.deliver_ok(&context.envelope()).await?;
     let before = tasks();
+
     for _ in 0..20 {
         // Tasks can leak per client or per sink, so test both a sink with its own client and a sink
         // with a shared client.
@@ -152,6 +159,7 @@ async fn tasks_do_not_pile_up(context: &Context<'_>) -> Checked {
             sink.drain().await?;
         }
     }
+
     let began = Instant::now();
     while tasks() > before + SLACK && began.elapsed() < context.profile.patience() {
         tokio::time::sleep(Duration::from_millis(10)).await;

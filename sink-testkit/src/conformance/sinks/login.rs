@@ -75,6 +75,7 @@ async fn cause_io_error(context: &Context<'_>, sink: &Producer<'_>) -> Checked {
         Break::Reset,
     )))
     .await?;
+
     let recovery = async {
         sleep(context.profile.margin()).await;
         set_fault(None).await

@@ -84,6 +84,7 @@ fn collect(table: &Value, root: &Value, above: &[String], found: &mut Vec<Schema
                 .is_some_and(|text| !text.trim().is_empty()),
             keys: keys.clone(),
         });
+
         if let Some(table) = resolved
             && keys.len() < 5
         {

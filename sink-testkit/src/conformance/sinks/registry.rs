@@ -49,6 +49,7 @@ async fn equal_options_are_one_sink(context: &Context<'_>) -> Checked {
     check(is_word, "the kind", "a lower-case word", plugin.kind)?;
     let is_line = !plugin.summary.trim().is_empty() && !plugin.summary.contains(char::is_control);
     check(is_line, "the summary", "one line", plugin.summary)?;
+
     let destination = context.destination().await?;
     let options = context.fixture.options(&destination);
     let first = context.built(&options)?.key;
@@ -58,6 +59,7 @@ async fn equal_options_are_one_sink(context: &Context<'_>) -> Checked {
         .collect();
     let again = context.built(&Value::Object(reversed))?.key;
     check(first == again, "equal options", "one key", "two keys")?;
+
     let mut slower = options;
     slower["timeout_ms"] = 4_321.into();
     let elsewhere = context.named_destination("depot").await?;
@@ -100,11 +102,13 @@ async fn routes_keep_a_sink_of_equal_options(context: &Context<'_>) -> Checked {
     for tenant in ["quay-7", "quay-8"] {
         deliver_by_route(context, &routes, tenant).await?;
     }
+
     let swapped = routes.swap(table(context, &options)?, until());
     let report = context.ended("swap the routes", swapped).await?;
     let step = "sinks drained by a swap to equal options";
     check_eq(step, &0, &report.drained.len())?;
     deliver_by_route(context, &routes, "quay-7").await?;
+
     let report = context
         .ended("drain the routes", routes.drain(until()))
         .await?;
@@ -133,17 +137,20 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     promised.supports_deduplication_id &= profile.guarantees.supports_deduplication_id;
     check_eq("guarantees", &profile.guarantees, &promised)?;
     check_eq("durable()", &profile.guarantees.durable, &sink.durable())?;
+
     let bounds_itself = profile.has(Capability::Ceilings) || profile.has(Capability::OwnBounds);
     let declared = match bounds_itself {
         true => ConcurrencyLimit::SelfLimited,
         false => ConcurrencyLimit::HostLimited,
     };
     check_eq("concurrency_limit()", &declared, &sink.concurrency_limit())?;
+
     if profile.carries_own_bodies {
         // Such a sink sends every body inline, and never uses a claim check.
         let reported = sink.inline_max_bytes();
         return check_eq("inline_max_bytes", &Some(NonZeroUsize::MAX), &reported);
     }
+
     let mut options = producer.options();
     options["inline_max_bytes"] = 333.into();
     if profile.has(Capability::MessageLimit) {
@@ -160,12 +167,14 @@ async fn the_description_names_the_destination(context: &Context<'_>) -> Checked
     let description = sink.sink.describe();
     let step = "the description of another instance";
     check_eq(step, &description, &sink.another()?.sink.describe())?;
+
     if !context.profile.has(Capability::Description) {
         return check_eq("an undeclared description", &None, &description);
     }
     let Some(description) = description else {
         return check(false, "describe", "a description", "none");
     };
+
     let is_whole = !description.protocol.is_empty() && !description.server.is_empty();
     check(
         is_whole,
@@ -181,6 +190,7 @@ async fn the_description_names_the_destination(context: &Context<'_>) -> Checked
         rule,
         "an address without that name",
     )?;
+
     let is_clean = !description.server.contains('@');
     let rule = "a server without credentials";
     check(is_clean, "the server", rule, "a server that contains an @")?;

@@ -80,6 +80,7 @@ async fn deliver_duplicates(instances: [&Producer<'_>; 2], envelope: &Envelope) 
         copy(1),
         copy(2),
     ];
+
     for ctx in attempts {
         for sink in instances {
             sink.named(succeeded(
@@ -102,6 +103,7 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         .enumerate()
         .map(|(index, envelope)| deliver_duplicates([&first[index], &second[index]], envelope));
     try_join_all(deliveries).await?;
+
     let expected = match context.profile.has(Capability::Dedup) {
         true => DISTINCT,
         false => ATTEMPTS,
@@ -115,6 +117,7 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
             .iter()
             .map(|message| (message.envelope_id(), message)),
     );
+
     for (sink, envelope) in first.iter().zip(&envelopes) {
         let id = envelope.id().to_string();
         let copies = owners.iter().filter(|(owner, _)| *owner == id);
@@ -132,6 +135,7 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
             ids.to_string(),
         ))?;
     }
+
     check_eq(
         "all stored messages",
         &(expected * envelopes.len()),
@@ -187,11 +191,13 @@ async fn a_repeat_after_the_window_is_stored_again(context: &Context<'_>) -> Che
     let sinks = sink.contexts()?;
     let envelopes = sinks.each_ref().map(Producer::envelope);
     deliver_each(&sinks, &envelopes).await?;
+
     // The deliveries themselves take far less than a third of the window.
     context.fixture.advance(window * 2 / 3);
     deliver_each(&sinks, &envelopes).await?;
     let within = sink.stored().await?;
     check_eq("messages within the window", &sinks.len(), &within.len())?;
+
     context.fixture.advance(window + Duration::from_secs(1));
     deliver_each(&sinks, &envelopes).await?;
     let after = sink.quiet().await?;
@@ -221,6 +227,7 @@ async fn a_lost_connection_loses_no_message(context: &Context<'_>) -> Checked {
         sink.deliver_recovered("the next attempt", &envelope)
             .await?;
     }
+
     let duplicates = match context.profile.has(Capability::Dedup) {
         true => Duplicates::Forbidden,
         false => Duplicates::OnePerAttempt,

@@ -91,6 +91,7 @@ fn dates(moment: SystemTime) -> Checked<[String; 3]> {
             "`httpdate` returned an unexpected format",
         ));
     };
+
     let long = match weekday {
         "Tue" => "Tuesday".to_owned(),
         "Wed" => "Wednesday".to_owned(),
@@ -117,6 +118,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
     // An HTTP date has whole seconds, and time passes before the sink reads it.
     let in_90_s = context.fixture.services().now() + seconds(90);
     hints.extend(dates(in_90_s)?.map(|date| (date, seconds(60), seconds(90))));
+
     let hostile = [
         "",
         "-1",
@@ -131,6 +133,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         "1, 2",
     ];
     hints.extend(hostile.map(|hint| (hint.to_owned(), seconds(0), RETRY_AFTER_CEILING)));
+
     for (hint, least, most) in hints {
         let step = format!("the hint `{hint}`");
         sink.play(Fault::Throttle(Some(hint)))?;
@@ -140,6 +143,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         let holds = (least..=most).contains(&pause);
         check(holds, &step, expected, format!("{pause:?}"))?;
     }
+
     sink.control("the delivery after them").await?;
     Ok(())
 }
@@ -148,6 +152,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
     const LIMIT: Duration = Duration::from_millis(300);
     let patient = context.producer_for_faults().await?;
     let hasty = patient.with_option("timeout_ms", LIMIT.as_millis() as u64)?;
+
     for (step, sink) in [
         ("the host's deadline", &patient),
         ("the sink's own limit", &hasty),
@@ -176,6 +181,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
                 }
             };
             check_unknown(step, &error)?;
+
             loop {
                 let (step, attempted) = ("the delivery after it", Instant::now());
                 let other = context.envelope_from(Some("quay-8"), "depot", "x");
@@ -191,6 +197,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
         })
         .await?;
     }
+
     patient.all_once_after_recovery().await
 }
 
@@ -215,6 +222,7 @@ async fn a_success_that_is_not_understood_is_unknown(context: &Context<'_>) -> C
             }
         }
     }
+
     sink.control("the delivery after them").await?;
     sink.all_once().await
 }
@@ -235,6 +243,7 @@ async fn a_wrong_digest_leaves_the_outcome_unknown(context: &Context<'_>) -> Che
             check_unknown(step, &failed(step, answer)?)?;
         }
     }
+
     sink.control("the delivery after them").await?;
     sink.all_once().await
 }
@@ -245,6 +254,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
     hidden.insert(0, ECHO_MARKER.to_owned());
     let page = format!("<html>you sent: {}</html>", hidden.join(" "));
     let json = format!(r#"{{"__type":"Echo","message":"{}"}}"#, hidden.join(" "));
+
     for (status, body) in [
         (500, "{\"half\":"),
         (502, &page),
@@ -262,6 +272,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         let envelope = context.envelope();
         let error = failed(&step, sink.deliver(&envelope).await)?;
         drop(listening);
+
         if !matches!(status, 400 | 403) {
             check_retried(&step, &error)?;
         }
@@ -272,6 +283,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         sink.deliver_recovered("the next attempt", &envelope)
             .await?;
     }
+
     sink.all_once_after_recovery().await
 }
 

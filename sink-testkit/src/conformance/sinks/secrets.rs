@@ -63,6 +63,7 @@ async fn diagnostics(
     let observer = Observer::new().without_wire_logs(wire_logs);
     let _metrics = metrics::set_default_local_recorder(observer.metrics());
     let _listening = observer.listen_for_leaks();
+
     let producer = context.producer().await?;
     let (sink, key) = (&producer.sink, context.built(&producer.options())?.key);
     let envelope = context
@@ -70,11 +71,13 @@ async fn diagnostics(
         .with_headers([HeaderField::new("X-Canary", PAYLOAD[1])])
         .with_dedupe_key(PAYLOAD[2]);
     producer.deliver_ok(&envelope).await?;
+
     let nowhere = context.producer_to(context.fixture.missing())?;
     let missing = nowhere.deliver(&envelope).await;
     context.settle().await;
     producer.drain().await?;
     let closed = producer.deliver_err(&envelope).await?;
+
     let shown = |error: SinkError| printed(&error);
     Ok(vec![
         ("the Debug of the sink", format!("{sink:?}{sink:#?}")),
@@ -170,6 +173,7 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
         .with_userinfo(&destination, "harbor", PASSWORD);
     let options = options
         .ok_or_else(|| Failure::of_kit("an address", "`Fixture::with_userinfo` returned `None`"))?;
+
     let observer = Observer::default();
     let seen = {
         let _metrics = metrics::set_default_local_recorder(observer.metrics());
@@ -184,6 +188,7 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
             }
         }
     };
+
     let diagnostics = format!(
         "{seen}\n{}\n{:?}",
         observer.text_without_echoes(),
@@ -205,16 +210,19 @@ async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
     let sinks = [&own, &own.with_options(&options)?];
     let envelopes: Vec<Envelope> = (0..16).map(|_| context.envelope()).collect();
     let (sequential, concurrent) = envelopes.split_at(4);
+
     // Deliver sequentially first, so that the pool's only idle connection is the other sink's.
     for (index, envelope) in sequential.iter().enumerate() {
         sinks[index % 2].deliver_ok(envelope).await?;
     }
+
     let deliveries = concurrent.iter().enumerate();
     let all = join_all(deliveries.map(|(at, it)| sinks[at % 2].deliver(it)));
     all_succeeded(
         "deliver with two credentials",
         context.ended("the results", all).await?,
     )?;
+
     let stored = own.wait_for(envelopes.len()).await?;
     for (index, envelope) in envelopes.iter().enumerate() {
         let step = "signed by the other credentials";

@@ -136,6 +136,7 @@ async fn fill_and_read(context: &Context<'_>, sink: &Producer<'_>) -> Checked<Ve
             sleep(margin).await;
         }
     }
+
     // Reads can lag behind writes, so read again while the number of stored messages grows.
     let mut previous = None;
     loop {
@@ -167,6 +168,7 @@ async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked 
             Ok(())
         })
         .await?;
+
     // The size limit of one sink must not affect another.
     roomy.deliver_ok(&roomy.envelope_over(LIMIT)).await?;
     roomy.all_once().await
@@ -189,6 +191,7 @@ fn deliver_elsewhere(
         .enable_all()
         .start_paused(is_paused)
         .build()?;
+
     let ctx = DeliveryContext::direct();
     let answers = runtime.block_on(async {
         let answers = join_all(
@@ -212,6 +215,7 @@ async fn a_sink_works_on_every_thread(context: &Context<'_>) -> Checked {
         true => Duration::ZERO,
         false => context.profile.margin(),
     };
+
     // Use two runtimes in turn. State that the first leaves behind, such as a connection, must not
     // break the second.
     for _ in 0..2 {
@@ -227,6 +231,7 @@ async fn a_sink_works_on_every_thread(context: &Context<'_>) -> Checked {
             succeeded("deliver on another thread", answer)?;
         }
     }
+
     sink.deliver_ok(&context.envelope()).await?;
     sink.all_once().await
 }
@@ -243,6 +248,7 @@ async fn an_idle_runtime_blocks_no_other(context: &Context<'_>) -> Checked {
         Ok(())
     };
     let _idle = on_new_runtime(context, first_use).await?;
+
     for ctx in contexts {
         let (step, envelope) = ("deliver beside an idle runtime", context.envelope());
         let delivery = sink.deliver_in(&envelope, &ctx);

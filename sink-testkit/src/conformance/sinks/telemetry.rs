@@ -48,6 +48,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
     let observer = Observer::default();
     let _metrics = metrics::set_default_local_recorder(observer.metrics());
     let sink = context.producer().await?;
+
     let hold = Hold::new();
     sink.play_always(Fault::HoldReply(hold.gate()))?;
     let envelopes = few(context);
@@ -56,6 +57,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
     let counted = observer.counter_by(SENT, ERROR);
     let step = "counted while the reply is held";
     check_eq(step, &BTreeMap::new(), &counted)?;
+
     hold.release();
     all_succeeded(
         "after the release",
@@ -65,6 +67,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
     let expected = BTreeMap::from([(String::new(), envelopes.len() as u64)]);
     let found = observer.counter_by(SENT, ERROR);
     check_eq("counted after the results", &expected, &found)?;
+
     let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     for row in &context.profile.error_table {
         sink.play(Fault::Row(row.name.clone()))?;
@@ -80,6 +83,7 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
     let _metrics = metrics::set_default_local_recorder(observer.metrics());
     let sink = context.producer().await?;
     let listening = observer.listen();
+
     let mut after_one = 0;
     for number in 0..30 {
         let [tenant, source] = ["tenant", "source"].map(|it| format!("{it}-{number}"));
@@ -100,10 +104,12 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
             )?;
         }
     }
+
     let series = observer.series();
     check_eq("series after thirty messages", &after_one, &series.len())?;
     drop(listening);
     let text = observer.text();
+
     if !context.profile.has(Capability::Telemetry) {
         let is_counted = series.iter().any(|series| series.starts_with("messaging_"));
         let seen = "a metric whose name starts with `messaging_`";
@@ -112,6 +118,7 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
         let seen = "a field whose name contains `messaging.`";
         return check(!is_traced, "undeclared spans", "none", seen);
     }
+
     check(after_one > 0, "series", "some", "none")?;
     for field in [
         "messaging.system",
@@ -144,11 +151,13 @@ async fn an_outage_does_not_flood_the_log(context: &Context<'_>) -> Checked {
     let another = sink.another()?;
     drop(sink);
     check_eq("warnings of a clean run", &0, &observer.warnings().len())?;
+
     let sink = another;
     sink.play_always(Fault::Row(row))?;
     let envelopes: Vec<Envelope> = (0..30).map(|_| context.envelope()).collect();
     let answers = sink.deliver_all(&envelopes).await;
     drop(listening);
+
     let failed = answers.iter().filter(|answer| answer.is_err()).count();
     check_eq("failures", &30, &failed)?;
     let warnings = observer.warnings().len();
@@ -208,6 +217,7 @@ async fn a_broken_recorder_changes_no_answer(context: &Context<'_>) -> Checked {
         context.settle().await;
         sink.drain().await?;
     }
+
     if recorder.panics.load(Ordering::SeqCst) == 0 {
         return Err(Failure::of_kit("metrics", "nothing was recorded"));
     }

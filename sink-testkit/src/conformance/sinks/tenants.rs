@@ -56,10 +56,12 @@ async fn a_held_delivery_holds_up_nothing_unrelated(context: &Context<'_>) -> Ch
     let elsewhere = context.named_destination("hooks-other").await?;
     let to_other = context.producer_to(elsewhere)?;
     let isolated = to_other.isolated()?;
+
     let hold = sink.hold_one()?;
     let envelope = context.envelope();
     let mut held = pin!(sink.deliver(&envelope));
     context.arrivals(&hold, 1, &mut held).await?;
+
     let other_step = "a delivery beside a slow destination";
     isolated.control(other_step).await?;
     let others = unrelated(context, "quay-8", 3);
@@ -76,12 +78,14 @@ async fn a_held_delivery_holds_up_nothing_unrelated(context: &Context<'_>) -> Ch
         context.unchecked("progress beside a stalled request (no Capability::ParallelRequests)");
         context.stays_open(step, &mut beside.as_mut()).await?;
     }
+
     let release = async { hold.release() };
     let all = async { tokio::join!(biased; held, beside, to_other.control(other_step), release) };
     let (answer, answers, other, ()) = context.ended("the held one", all).await?;
     succeeded("the held one", answer)?;
     all_succeeded(step, answers)?;
     other?;
+
     let stored = sink.quiet().await?;
     check_eq("stored messages", &4, &stored.len())
 }
@@ -92,6 +96,7 @@ async fn no_more_requests_at_once_than_configured(context: &Context<'_>) -> Chec
         .producer()
         .await?
         .with_option("batch_max_inflight", BOUND)?;
+
     let hold = sink.hold_all()?;
     let envelopes = unrelated(context, "quay-7", full(context) * (BOUND + 2));
     let mut all = pin!(sink.deliver_all(&envelopes));
@@ -99,6 +104,7 @@ async fn no_more_requests_at_once_than_configured(context: &Context<'_>) -> Chec
     context.stays_open("while all is held", &mut all).await?;
     let requests = sink.requests()?.len();
     check_eq("open requests", &BOUND, &requests)?;
+
     hold.release();
     all_succeeded(
         "the queued deliveries",
@@ -115,11 +121,13 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
         .producer()
         .await?
         .with_option("batch_max_inflight", 1)?;
+
     let hold = sink.hold_one()?;
     let opener = context.envelope_from(Some("quay-0"), "opener", "x");
     let small = unrelated(context, "quay-small", SMALL);
     let mut waiting: Vec<Envelope> = unrelated(context, "quay-flood", full(context) * 3);
     waiting.extend(small.iter().cloned());
+
     let mut first = pin!(sink.deliver(&opener));
     context.arrivals(&hold, 1, &mut first).await?;
     let rest = sink.deliver_all(&waiting);
@@ -128,6 +136,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let (answer, answers, ()) = context.ended("the results", all).await?;
     succeeded("the opener", answer)?;
     all_succeeded("the flood and the small tenant", answers)?;
+
     let requests = sink.requests()?.into_iter();
     let sent: Vec<String> = requests.flat_map(|it| it.envelopes).skip(1).collect();
     let ids = ids(&small);
@@ -156,10 +165,12 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         // The timeout must be longer than any wait in this case.
         options["timeout_ms"] = 60_000.into();
         let sink = sink.with_options(&options)?;
+
         let hold = sink.hold_all()?;
         let fitting = unrelated(context, "quay-7", ROOM);
         let mut fitting = Box::pin(sink.deliver_all(&fitting));
         context.arrivals(&hold, 1, &mut fitting.as_mut()).await?;
+
         let over = unrelated(context, "quay-7", 3);
         let step = format!("a delivery over {option}");
         for envelope in &over {
@@ -176,6 +187,7 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
             let pause = ErrorClass::RetryAfter(Duration::ZERO);
             check_error(&step, pause, Outcome::NotStored, &error)?;
         }
+
         let others = match name {
             "one" => unrelated(context, "quay-8", ROOM),
             _ => Vec::new(),
@@ -189,6 +201,7 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
             .await?;
         all_succeeded("the deliveries within the limit", fitting)?;
         all_succeeded("a tenant beside one at its limit", others)?;
+
         let again = sink.deliver_together(&over).await?;
         all_succeeded("a retry of the rejected deliveries", again)?;
     }

@@ -22,13 +22,16 @@ async fn receive_is_cancel_safe(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_with(context.long_lease(), 0).await?;
     // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
+
     let cancelled = || timeout(context.profile.wait / 10, queue.subscription.receive(MAX));
     for _ in 0..2 {
         let _ = tokio::join!(cancelled(), cancelled());
     }
+
     let hooks = [0; 4].map(|_| context.hook().with_key("quay-7"));
     let sent = context.put(&queue.destination, &hooks).await?;
     context.sleep(context.profile.margin()).await;
+
     let mut received = Vec::new();
     for _ in &sent {
         let delivery = queue.take(1).await?.remove(0);
@@ -39,6 +42,7 @@ async fn receive_is_cancel_safe(context: &Context<'_>) -> Checked {
         received.push(id_of(delivery.received().body()));
         context.settle_ok(delivery, Settlement::Ack).await?;
     }
+
     match context.has(Capability::Order) {
         true => check_eq("received messages, in order", &sent, &received),
         false => check_same("received messages", &sent, &received),

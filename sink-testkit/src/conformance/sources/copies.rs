@@ -84,6 +84,7 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     plan.out_retry = publisher(plan.out_retry, Some(hold.gate()));
     let options = context.options();
     let queue = context.subscribe_with(destination, options, plan).await?;
+
     let delivery = queue.next_is(&ids[0]).await?;
     let mut settling = pin!(context.settle_ok(delivery, Settlement::Retry));
     // Allow time for the copy to reach the gate, and for a faulty source to acknowledge early.
@@ -97,6 +98,7 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     )?;
     let left = queue.unsettled().await?;
     check_eq("remaining messages before the copy is stored", &1, &left)?;
+
     hold.release();
     settling.await?;
     queue.left(0).await?;
@@ -122,6 +124,7 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
             Err(failure) if has_sink => return Err(failure),
             Err(_) => {}
         }
+
         let queue = context.subscribe(destination).await?;
         queue.left(1).await?;
         queue.only_these_are_left(&ids).await?;

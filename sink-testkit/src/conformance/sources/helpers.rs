@@ -100,6 +100,7 @@ pub(super) fn check_content(
         "the bytes that were put",
         "different bytes",
     )?;
+
     for (name, value) in &put.attributes {
         let mut seen = attributes.iter().filter(|(known, _)| known == name);
         let is_same = seen.next().is_some_and(|(_, seen)| seen == value);

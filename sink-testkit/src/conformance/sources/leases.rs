@@ -86,6 +86,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     let (queue, ids) = context.queue_with(options, 10).await?;
     let deliveries = queue.take(10).await?;
     check_same("received messages", &ids, &ids_of(&deliveries))?;
+
     let (other, time) = match is_extended {
         true => (queue.another().await?, lease_time * 3),
         false => (queue, lease_time / 3),
@@ -111,6 +112,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
             )?;
         }
     }
+
     context.ack_all(deliveries).await?;
     other.left(0).await
 }
@@ -123,6 +125,7 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
         check_leased("a delivery that is kept", delivery.received().lease())?;
         let extensions = || queue.requests(Operation::Extend);
         check(extensions() > 0, "extensions of a lease", "some", "none")?;
+
         match is_settled {
             true => context.settle_ok(delivery, Settlement::Ack).await?,
             false => drop(delivery),
@@ -133,6 +136,7 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
             context.sleep(lease / 3).await;
         }
         let ended = extensions();
+
         if is_settled {
             queue.is_gone().await?;
         } else {
@@ -181,9 +185,11 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     let id = id_of(deliveries[bad].received().body());
     let fault = context.entry_fails(&*deliveries[bad])?;
     queue.play_always(Operation::Extend, fault)?;
+
     let other = queue.another().await?;
     let came = other.receive_for(context.profile.lease * 2).await?;
     context.faults()?.clear();
+
     let others = ids_of(&came).iter().filter(|came| **came != id).count();
     check_eq("neighbours that another consumer got", &0, &others)?;
     for (number, delivery) in deliveries.into_iter().enumerate() {
@@ -203,11 +209,13 @@ async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> C
     let limit = context.profile.lease;
     let arrived = context.within(limit, "wait for an extension", request.arrived());
     arrived.await?;
+
     let delay = context.short_delay();
     let begun = Instant::now();
     let mut settling = pin!(context.settle_ok(delivery, Settlement::RetryAfter(delay)));
     // The source may either wait for the extension or cancel the extension before it settles.
     let early = timeout(context.profile.margin(), &mut settling).await;
+
     request.release();
     match early {
         Ok(settled) => settled?,
@@ -222,6 +230,7 @@ async fn lease_settings_are_bounded(context: &Context<'_>) -> Checked {
     if let Some(max) = context.profile.max_lease {
         expected.extend([(max, true), (max + second, false)]);
     }
+
     for (lease, is_right) in expected {
         // Use a new destination, because a broker may retain the first subscription's settings.
         let destination = context.destination().await?;

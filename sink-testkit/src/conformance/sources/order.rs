@@ -60,6 +60,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     let hooks = (0..30).map(|number| context.hook().with_key(format!("quay-{}", number % KEYS)));
     let hooks: Vec<StoredMessage> = hooks.collect();
     let ids = context.put(&queue.destination, &hooks).await?;
+
     // The third message of each key is retried once.
     let retries = context.has(Capability::SingleRetry);
     let retried = ids[2 * KEYS..3 * KEYS].to_vec();
@@ -84,6 +85,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
         }
     });
     consuming.await?;
+
     let seen = seen.all();
     for key in 0..KEYS {
         let of_key: Vec<&String> = ids.iter().skip(key).step_by(KEYS).collect();
@@ -102,6 +104,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
         };
         check_eq("the order of a key", &expected, &places)?;
     }
+
     let (most, most_of_all) = running.most();
     check_eq("handlers of one key at once", &1, &most)?;
     let step = "handlers of all keys at once";

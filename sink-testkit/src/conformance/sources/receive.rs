@@ -83,17 +83,20 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
     for (number, body) in foreign.into_iter().enumerate() {
         sent.push(StoredMessage::new(body).with_key(format!("berth-{number}")));
     }
+
     let destination = context.destination().await?;
     if context.destinations().await?.is_empty() {
         let text = "`destinations` lists nothing after `create` made a destination";
         return Err(Failure::of_kit("list the destinations", text));
     }
     context.put(&destination, &sent).await?;
+
     // The largest message can keep a busy machine from extending a short lease.
     let (options, plan) = (context.long_lease(), context.plan_for(&destination));
     let queue = context.subscribe_with(destination, options, plan).await?;
     let is_ordered = context.has(Capability::Order);
     check_eq("is_ordered", &is_ordered, &queue.subscription.is_ordered())?;
+
     for delivery in queue.take(sent.len()).await? {
         let received = delivery.received();
         let put = sent.iter().position(|sent| sent.body == *received.body());
@@ -113,12 +116,14 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
     // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
+
     let wait = context.profile.wait;
     let begun = Instant::now();
     check_eq("deliveries", &0, &queue.receive(1).await?.len())?;
     let (waited, about) = (begun.elapsed(), format!("a wait of about {wait:?}"));
     let observed = format!("{waited:?}");
     check(waited >= wait / 2, "an empty receive", about, observed)?;
+
     // A busy machine can delay one round, but a source that always waits the full time is late in
     // every round.
     let mut fastest = Duration::MAX;
@@ -137,6 +142,7 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
         }
         context.ack_all(received).await?;
     }
+
     let observed = format!("the fastest receive returned after {fastest:?}");
     Err(Failure::new(
         "a first message",
@@ -149,6 +155,7 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
     let (queue, _) = context.queue_of(0).await?;
     // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
+
     for _ in 0..3 {
         let deadline = Instant::now() + context.profile.wait / 4;
         let _ = timeout_at(deadline, queue.try_receive(1)).await;
@@ -162,10 +169,12 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
         let ids = queue.put_hooks(1).await?;
         queue.only_these_are_left(&ids).await?;
     }
+
     let can_hold_reply = (context.profile).plays(Operation::Receive, FaultKind::HoldReply);
     if !context.has(Capability::Lease) || !can_hold_reply {
         return Ok(());
     }
+
     let ids = queue.put_hooks(1).await?;
     let reply = Hold::new();
     queue.play(Operation::Receive, Fault::HoldReply(reply.gate()))?;
@@ -189,9 +198,11 @@ async fn missing_or_forbidden_destination_is_config(context: &Context<'_>) -> Ch
     let config = Some(ErrorClass::Config);
     let class = opened.err().map(|error| error.class());
     check_eq("the class of a missing destination", &config, &class)?;
+
     if !context.has(Capability::Forbidden) {
         return Ok(());
     }
+
     let destination = context.destination().await?;
     context.put_hooks(&destination, 1).await?;
     options.is_forbidden = true;
@@ -237,6 +248,7 @@ async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
     if !context.has(Capability::Lease) {
         wait_for_rebalance(context, [&first, &second]).await?;
     }
+
     let ids = first.put_hooks(20).await?;
     let (mut to_first, mut to_second) = (Vec::new(), Vec::new());
     let mut begun = Instant::now();
@@ -251,14 +263,17 @@ async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
         }
         sleep(Duration::from_millis(10)).await;
     }
+
     let came = [ids_of(&to_first), ids_of(&to_second)].concat();
     check_same("messages of both consumers", &ids, &came)?;
     let have_both = !to_first.is_empty() && !to_second.is_empty();
     let rule = "a share of the messages";
     check(have_both, "messages of each consumer", rule, "nothing")?;
+
     context.ack_all(to_first).await?;
     context.ack_all(to_second).await?;
     second.left(0).await?;
+
     first.close().await?;
     let ids = second.put_hooks(1).await?;
     second.only_these_are_left(&ids).await
@@ -277,6 +292,7 @@ async fn receive_groups_each_get_all(context: &Context<'_>) -> Checked {
         let _ = queue.receive(1).await?;
         queues.push(queue);
     }
+
     let ids = context.put_hooks(&destination, 5).await?;
     for queue in queues {
         let received = queue.take(ids.len()).await?;
@@ -337,11 +353,13 @@ async fn debug_shows_no_payload_and_no_secret(context: &Context<'_>) -> Checked 
         hook = hook.with_attribute("mooring", VALUE);
     }
     let ids = context.put(&destination, &[hook]).await?;
+
     let source = context.fixture.source(&destination, &context.options());
     let source = source.map_err(|text| Failure::new("build", "a source", text))?;
     let queue = context.subscribe(destination).await?;
     let delivery = queue.next_is(&ids[0]).await?;
     let (received, subscription) = (delivery.received(), &queue.subscription);
+
     let mut hidden = context.fixture.secrets();
     hidden.extend([PAYLOAD, VALUE].map(str::to_owned));
     for (place, text) in [

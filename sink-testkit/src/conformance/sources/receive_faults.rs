@@ -61,6 +61,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
         {
             continue;
         }
+
         // Use a new subscription, because an earlier subscription may already have prefetched the
         // message.
         let destination = context.named_destination(name).await?;
@@ -68,6 +69,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
         let queue = context.subscribe(destination).await?;
         let rule = Rule::new(Operation::Receive, fault).times(times);
         context.add_fault(&queue.destination, rule)?;
+
         for number in 1..=times {
             let step = format!("receive {number} with {kind:?}");
             let result = match kind {
@@ -88,6 +90,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
                 }
             }
         }
+
         context.faults()?.clear();
         queue.only_these_are_left(&ids).await?;
     }
@@ -113,11 +116,13 @@ async fn receive_with_a_wrong_digest_is_not_delivered(context: &Context<'_>) -> 
     let ids = context
         .put(&queue.destination, slice::from_ref(&hook))
         .await?;
+
     queue.play(Operation::Receive, Fault::WrongBodyDigest)?;
     match queue.try_receive(1).await? {
         Ok(received) => check_eq("deliveries with a wrong digest", &0, &received.len())?,
         Err(error) => check_eq("the class", &ErrorClass::Transient, &error.class())?,
     }
+
     context.faults()?.clear();
     // The broker must still hold the message. It redelivers the message when the lease expires or,
     // if it has no leases, when `again` reopens the subscription.

@@ -131,6 +131,7 @@ impl<'c> Recovering<'c> {
             .fixture
             .source(&self.destination, &context.options());
         let source = source.map_err(|text| Failure::new("build", "a source", text))?;
+
         let mut settings = ConsumerSettings::default();
         settings.max_pause = context.profile.margin();
         let consumer = Consumer::new(settings).with_observer(Arc::clone(&self.health) as _);
@@ -139,6 +140,7 @@ impl<'c> Recovering<'c> {
             seen.note(&id_of(received.body()));
             async { Settlement::Ack }
         };
+
         let (plan, stop) = (context.plan_for(&self.destination), Stop::new());
         let consuming = consumer.run_source(source, plan, handler, stop.clone());
         tokio::pin!(consuming);
@@ -151,6 +153,7 @@ impl<'c> Recovering<'c> {
             }
             checked = steps => checked?,
         }
+
         stop.by(Instant::now());
         context.ended("stop", consuming).await.map(drop)
     }

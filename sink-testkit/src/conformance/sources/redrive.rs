@@ -62,6 +62,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
         let ids = context
             .put(&queue.destination, slice::from_ref(&hook))
             .await?;
+
         for number in 1..=CAP {
             let delivery = queue.next_is(&ids[0]).await?;
             if context.has(Capability::Count) {
@@ -73,6 +74,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
                 queue = queue.reopened().await?;
             }
         }
+
         // Some brokers dead-letter the message only on the next receive.
         let time = context.profile.lease + context.profile.margin();
         queue.nothing_comes(time).await?;
@@ -93,6 +95,7 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
         vec![Settlement::Drop],
         vec![Settlement::Drop, Settlement::Retry],
     ];
+
     for _ in 0..5 {
         let delivery = queue.take(1).await?.remove(0);
         let id = id_of(delivery.received().body());
@@ -102,6 +105,7 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
             .ok_or_else(|| Failure::new("receive", "remaining messages", "another message"))?;
         context.settle_ok(delivery, settlement).await?;
     }
+
     queue.nothing_comes(context.profile.margin()).await?;
     let spent = match context.has(Capability::DropAtCapIsDead) {
         true => &ids[2..],
@@ -136,6 +140,7 @@ async fn redrive_of_a_wrong_policy_is_refused(context: &Context<'_>) -> Checked 
     let highest = context.profile.max_attempts.unwrap_or(u32::MAX);
     let (queue, dead) = capped(context, highest).await?;
     queue.close().await?;
+
     let destination = context.destination().await?;
     let missing = context.fixture.missing();
     let before = context.destinations().await?;

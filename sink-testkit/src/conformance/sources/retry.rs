@@ -58,6 +58,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
     let ids = context
         .put(&queue.destination, slice::from_ref(&hook))
         .await?;
+
     let mut first: Option<Received> = None;
     let mut begun = Instant::now();
     for number in 1..=DELIVERIES {
@@ -75,6 +76,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
             format!("it comes well within the lease of {lease:?}"),
             format!("a redelivery after {waited:?}"),
         )?;
+
         let received = delivery.received();
         if context.has(Capability::Count) {
             let count = received.redelivery_count();
@@ -83,6 +85,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         check_content(context, &hook, (received.body(), received.attributes()))?;
         check_identity(context, first.as_ref().unwrap_or(received), received)?;
         first.get_or_insert_with(|| received.clone());
+
         let settlement = match number {
             DELIVERIES => Settlement::Ack,
             _ => Settlement::Retry,
@@ -97,6 +100,7 @@ async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
     let (queue, ids) = context.queue_with(context.long_lease(), 60).await?;
     let retries = ids.iter().cloned().map(|id| (id, context.random(4)));
     let retries: BTreeMap<String, usize> = retries.collect();
+
     let seen = Seen::default();
     let (handled, planned) = (seen.clone(), retries.clone());
     let report = until_acked(&queue, ids.len(), move |received| {
@@ -109,6 +113,7 @@ async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
     });
     let unsettled = report.await?.unsettled;
     check_eq("settlements without a result", &0, &unsettled)?;
+
     let seen = seen.all();
     for (id, retries) in &retries {
         let count = seen.iter().filter(|seen| *seen == id).count();
@@ -133,6 +138,7 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         Duration::ZERO => short,
         step => step,
     };
+
     // A delay between two of the broker's steps is rounded up. A zero delay retries immediately.
     for delay in [short, step * 14 / 10, Duration::ZERO] {
         let (queue, id, delivery) = context.received().await?;
@@ -143,6 +149,7 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         let is_prompt = delay.is_zero() || answered < delay;
         let rule = "before the delay is over";
         check(is_prompt, "the result", rule, format!("after {answered:?}"))?;
+
         let queue = queue.reopened().await?;
         queue.returns_after(&id, begun, delay).await?;
     }

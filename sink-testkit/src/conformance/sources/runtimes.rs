@@ -49,6 +49,7 @@ async fn a_subscription_works_on_any_runtime(context: &Context<'_>) -> Checked {
         };
         queue.nothing_comes(time + context.profile.margin()).await?;
         context.settle_ok(in_use.unsettled, Settlement::Ack).await?;
+
         let ids = queue.put_hooks(1).await?;
         queue.only_these_are_left(&ids).await?;
         queue.close().await?;

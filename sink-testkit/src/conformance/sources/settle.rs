@@ -80,6 +80,7 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     check_same("received messages", &ids, &ids_of(&received))?;
     let leases = received.iter().map(|delivery| delivery.received().lease());
     let leases: Vec<Lease> = leases.cloned().collect();
+
     let settling = received.into_iter().enumerate().map(|(number, delivery)| {
         let settlement = [Settlement::Ack, Settlement::Drop][number % 2];
         context.settle_ok(delivery, settlement)
@@ -90,10 +91,12 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
         check_eq("messages left right after the results", &0, &left)?;
     }
     queue.left(0).await?;
+
     let queue = queue.reopened().await?;
     queue.is_gone().await?;
     let is_lost = leases.iter().any(Lease::is_lost);
     check_eq("the lease of a settled message is lost", &false, &is_lost)?;
+
     // A new message must arrive, which shows that the subscription was empty and not broken.
     let ids = queue.put_hooks(1).await?;
     queue.only_these_are_left(&ids).await
@@ -104,6 +107,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     let received = queue.take(ids.len()).await?;
     let ids = ids_of(&received);
     let mut received: Vec<_> = received.into_iter().map(Some).collect();
+
     // Settle the first message with `Drop`, so that a broker that stores only an offset advances
     // that offset by one.
     let settled = [
@@ -118,6 +122,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
         context.settle_ok(delivery, settlement).await?;
     }
     drop(received);
+
     let queue = queue.again().await?;
     let came = queue.handle_all(|_| Settlement::Ack).await?;
     let expected = [1, 2, 3, 5].map(|number| ids[number].clone());
@@ -144,6 +149,7 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     context.sleep(context.profile.margin()).await;
     let left = queue.unsettled().await?;
     check_eq("messages while they are leased", &2, &left)?;
+
     let requests = || {
         let operations = [Operation::Ack, Operation::Nack, Operation::Extend];
         operations.map(|operation| queue.requests(operation))
@@ -156,6 +162,7 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     if (context.profile).plays(Operation::Nack, FaultKind::Requests) {
         check_eq("acks, nacks and extensions", &before, &requests())?;
     }
+
     let queue = queue.again().await?;
     queue.only_these_are_left(&ids).await
 }
@@ -208,6 +215,7 @@ async fn ack_batch_partial_failure_is_told_per_message(context: &Context<'_>) ->
     let (queue, _) = context.queue_of(6).await?;
     let received = queue.take(6).await?;
     let ids = ids_of(&received);
+
     let failing = context.random(ids.len());
     let fault = context.entry_fails(&*received[failing])?;
     queue.play_always(Operation::Ack, fault)?;
@@ -215,6 +223,7 @@ async fn ack_batch_partial_failure_is_told_per_message(context: &Context<'_>) ->
     let settling = settling.map(|delivery| context.settled(delivery, Settlement::Ack));
     let settled = try_join_all(settling).await?;
     context.faults()?.clear();
+
     for (number, settled) in settled.iter().enumerate() {
         if number == failing {
             let step = "the ack that failed in its batch";
@@ -232,6 +241,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     queue.expire().await?;
     let leased = queue.take(2).await?;
     check_same("received messages", &ids, &ids_of(&leased))?;
+
     // Settle before the source can notice that the lease has expired.
     let settled = context.settled(late.remove(0), Settlement::Ack).await?;
     context.sleep(context.profile.margin() / 3).await;
@@ -240,6 +250,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     if context.has(Capability::NoticesLoss) {
         check_eq("a late ack", &"lost", &outcome(&settled))?;
     }
+
     let late = late.remove(0);
     if context.has(Capability::NoticesLoss) && context.has(Capability::Extension) {
         let lease = late.received().lease().clone();
@@ -247,6 +258,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
         is_lost("a lease that another consumer has", lease, limit).await?;
         context.settle_err(late, Settlement::Retry).await?;
     }
+
     let is_lost = leased.iter().any(|it| it.received().lease().is_lost());
     check_eq("the other's lease is lost", &false, &is_lost)?;
     context.ack_all(leased).await?;
@@ -279,6 +291,7 @@ async fn ack_elsewhere(
     const STEP: &str = "ack on another runtime";
     context.step(STEP);
     let limit = context.profile.timeout * 2 + Duration::from_secs(5);
+
     let (answer, answered) = mpsc::channel();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -292,6 +305,7 @@ async fn ack_elsewhere(
             let _ = answer.send(settled);
         }
     });
+
     loop {
         match answered.recv_timeout(Duration::from_millis(1)) {
             Ok(Ok(settled)) => return Ok(settled),

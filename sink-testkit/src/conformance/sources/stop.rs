@@ -41,6 +41,7 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
     let (queue, _) = context.queue_with(context.long_lease(), 0).await?;
     let hooks = [0; 4].map(|_| context.hook().with_key("quay-7"));
     let ids = context.put(&queue.destination, &hooks).await?;
+
     let (seen, stop) = (Seen::default(), Stop::new());
     let noted = seen.clone();
     let consumer = consume(&queue, 8, stop.clone(), move |received| {
@@ -54,11 +55,13 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
         }
         stop.by(Instant::now());
     };
+
     let limit = context.profile.patience() + context.profile.timeout * 4;
     let ended = async { tokio::join!(consumer, stopping) };
     let (report, ()) = context.within(limit, "stop", ended).await?;
     check_eq("acknowledged", &0, &report.acked)?;
     check_eq("messages left", &ids.len(), &queue.unsettled().await?)?;
+
     let next = queue.another().await?;
     let begun = Instant::now();
     next.only_these_are_left(&ids).await?;
@@ -75,6 +78,7 @@ async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked 
     queue.play_always(Operation::Receive, Fault::Silence)?;
     let stop = Stop::new();
     let consumer = consume(&queue, 1, stop.clone(), |_| async { Settlement::Ack });
+
     let margin = context.profile.margin();
     let timeouts = context.profile.timeout * 4;
     let receiving = async {
@@ -91,6 +95,7 @@ async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked 
         _ = &mut consumer => return Ok(()),
         () = receiving => {}
     }
+
     stop.by(Instant::now() + margin);
     context
         .within(margin + timeouts, "stop", consumer)
@@ -137,9 +142,11 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
     let (queue, acked, delivery) = context.received().await?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     let mut ids = queue.put_hooks(1).await?;
+
     let restarted = context.fixture.restart();
     context.of_fixture("restart the broker", restarted).await?;
     ids.extend(queue.put_hooks(1).await?);
+
     let mut seen = Vec::new();
     let begun = Instant::now();
     while seen.len() < ids.len() && begun.elapsed() < context.profile.patience() {
@@ -157,5 +164,6 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
         }
         sleep(Duration::from_millis(50)).await;
     }
+
     check_same("received messages", &ids, &seen)
 }

@@ -115,6 +115,7 @@ impl Host<'_> {
             is_over.set(true);
             result
         };
+
         let waves = async {
             let (mut failed, mut delay) = (self.wave(at).await?, Duration::from_millis(10));
             while !is_over.get() {
@@ -125,6 +126,7 @@ impl Host<'_> {
             }
             Checked::Ok(failed)
         };
+
         // `try_join` could cancel the fixture halfway through the failover.
         let (failed, failover) = tokio::join!(biased; waves, failover);
         failover?;
@@ -143,6 +145,7 @@ impl Host<'_> {
             let (result, ()) = tokio::try_join!(delivery, self.attempt_each(Target::ALL))?;
             Checked::Ok(result)
         });
+
         if try_join_all(attempts).await?.iter().any(Result::is_ok) {
             ledger
                 .verify(context, fixture, &missing, usize::MAX)
@@ -192,6 +195,7 @@ impl Host<'_> {
                 Rule::new(Operation::Send, Fault::HoldRequest(second.gate())),
             )?;
         }
+
         let envelope = context.envelope();
         let mut next = pin!(self.retry(at, || envelope.clone()));
         let mut result = timeout(profile.margin() / 3, &mut next).await;
@@ -202,6 +206,7 @@ impl Host<'_> {
         if matches!(result, Ok(Ok(()))) {
             self.verify(self.place(at)).await?;
         }
+
         faults.clear();
         second.release();
         match result {
@@ -230,6 +235,7 @@ impl Host<'_> {
                     continue;
                 }
             }
+
             if let (End::TimedOut, Some(limit)) = (end, self.limits.timeout) {
                 let result = ends_by(context, "the time limit", limit, attempt).await??;
                 // The hold may have caught an earlier request that was cancelled or timed out.
@@ -239,6 +245,7 @@ impl Host<'_> {
             }
             return Ok(());
         }
+
         Err(Failure::new(
             "a delivery without a fault",
             "a request",

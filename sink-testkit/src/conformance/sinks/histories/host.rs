@@ -89,6 +89,7 @@ impl<'c> Host<'c> {
         if let Some(faults) = context.fixture.faults() {
             faults.clear();
         }
+
         let mut host = Self {
             context,
             limits,
@@ -111,6 +112,7 @@ impl<'c> Host<'c> {
             | Step::Restart(at)
             | Step::CloseIdle(at) => at != Target::Main,
         });
+
         let name = context.unique_name("history");
         let mut names = vec![(name.clone(), false)];
         if !is_main_only {
@@ -121,6 +123,7 @@ impl<'c> Host<'c> {
                 names.push((name, true));
             }
         }
+
         for (name, is_remote) in names {
             let creating = host.server(is_remote).create(&name);
             let destination = context.of_fixture("create a destination", creating).await?;
@@ -133,6 +136,7 @@ impl<'c> Host<'c> {
                 is_unwritable: Cell::new(false),
             });
         }
+
         for place in [0, 0, 1, 2] {
             let member = host.build(place.min(host.places.len() - 1))?;
             host.members.push(member);
@@ -268,6 +272,7 @@ impl<'c> Host<'c> {
             let Err(error) = self.attempt(at, &envelope()).await? else {
                 return Ok(());
             };
+
             // On a busy machine, a short timeout can expire without any fault.
             let limit = match self.limits.timeout {
                 Some(timeout) if began.elapsed() >= timeout => profile.patience(),
@@ -280,6 +285,7 @@ impl<'c> Host<'c> {
                 "Ok",
                 observed,
             )?;
+
             sleep(backoff).await;
             backoff = (backoff * 2).min(profile.patience() / 100);
         }

@@ -82,6 +82,7 @@ impl Ledger {
             0 | 1 => Duplicates::OnePerAttempt,
             _ => Duplicates::PerAttempt(copies),
         };
+
         loop {
             let stored = context
                 .of_fixture("read back", server.stored(destination))

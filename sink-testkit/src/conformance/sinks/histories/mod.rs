@@ -113,6 +113,7 @@ async fn no_history_loses_a_message_or_breaks_a_sink(context: &Context<'_>) -> C
     };
     let began = Instant::now();
     let limits = Limits::overlapping(profile);
+
     for _ in 0..histories {
         let steps = step::generate(context);
         let mut host = Host::start(context, limits, &steps).await?;
@@ -127,6 +128,7 @@ async fn no_history_loses_a_message_or_breaks_a_sink(context: &Context<'_>) -> C
             }
             host.finish().await
         };
+
         match history.await {
             Ok(()) => context.count_rounds(done.len(), planned),
             Err(failure) if failure.kind() == FailureKind::Subject => {
@@ -165,6 +167,7 @@ async fn shrink(
             }
         }
     };
+
     let label = match timeout_at(deadline, shrinking).await {
         Ok(()) => "shortest failing history",
         Err(_) => "shortest failing history found in time",

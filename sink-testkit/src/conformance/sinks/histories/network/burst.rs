@@ -102,6 +102,7 @@ impl Burst {
         });
         let (began, mut round, mut has_reached) = (Instant::now(), 0, false);
         let mut client = client.clone();
+
         while round < rounds && (round == 0 || began.elapsed() < budget) {
             let mut fault = self.fault;
             if let Stall(direction, offset) | Cut(direction, offset, _) = &mut fault {
@@ -110,16 +111,19 @@ impl Burst {
             if self.start == Start::NewSink {
                 client = client.with_new_sink()?;
             }
+
             let note = match fault.offset() {
                 Some(offset) => format!("round {round}: {fault} after {offset} bytes"),
                 None => format!("round {round}: {fault}"),
             };
             let result = Self { fault, ..self }.round(&client, round).await;
             let reach = result.map_err(|failure| failure.with_note(&note))?;
+
             context.count_fault(reach);
             has_reached |= reach != Reach::Missed;
             round += 1;
         }
+
         context.count_rounds(round, rounds);
         client.recover_fully().await?;
         if matches!(self.fault, Stall(Direction::Response, _)) && !self.is_harmless() {
@@ -139,6 +143,7 @@ impl Burst {
             client.recover(1).await?;
             length = client.proxy.traffic().bytes(way) - before;
         }
+
         let any = client.context.random(length.max(1));
         Ok(match round {
             _ if self.is_large => length + any,
@@ -203,6 +208,7 @@ impl Burst {
             _ if round % 3 == 1 => DeliveryContext::direct(),
             _ => client.context.first_attempt(),
         };
+
         let mut deliveries = Box::pin(maybe_done(client.deliver(envelopes, &ctx)));
         let mut reach = None;
         match self.until {
@@ -217,6 +223,7 @@ impl Burst {
                 in_flight = self.hold(exposure) => reach = Some(in_flight),
             },
         }
+
         if let Some(ended) = deliveries.as_mut().output_mut() {
             let results = ended.clone()?;
             self.check_harmless(&results)?;
@@ -225,16 +232,19 @@ impl Burst {
         if reach.is_none() {
             return Ok(None);
         }
+
         if self.until == Until::Cancelled {
             drop(deliveries);
             self.follow_cancellation(client).await?;
             return Ok(reach);
         }
+
         client.heal().await?;
         deliveries.as_mut().await;
         let results = deliveries.as_mut().take_output().transpose()?;
         let results = results.unwrap_or_default();
         self.check_harmless(&results)?;
+
         if matches!(results[..], [Err(_)]) && self.needs_no_recovery(client) {
             let next = client.send(1).await?;
             all_succeeded("the delivery after a cut", next).map_err(with_advice)?;

@@ -67,6 +67,7 @@ impl<'c> Client<'c> {
         let proxy = proxy.filter(|_| context.profile.clock == Clock::Real);
         let proxy = proxy.ok_or_else(|| of_proxy("it needs Fixture::proxy and Clock::Real"))?;
         proxy.use_small_buffers().await.map_err(of_proxy)?;
+
         let destination = context.destination().await?;
         let mut client = Self {
             context,
@@ -78,6 +79,7 @@ impl<'c> Client<'c> {
             ledger: Rc::default(),
             sequences: Rc::default(),
         };
+
         client.recover(1).await?;
         client.first = proxy.traffic();
         match client.first.bytes(Direction::Request) {
@@ -155,6 +157,7 @@ impl<'c> Client<'c> {
             let failure = Failure::new("a delivery", "other tasks to keep running", observed);
             return Err(failure.with_error(error));
         }
+
         let mut by_key: HashMap<&str, Vec<String>> = HashMap::new();
         for (envelope, result) in envelopes.iter().zip(&results) {
             if result.is_ok() {
@@ -186,6 +189,7 @@ impl<'c> Client<'c> {
                 "a result without waiting for the timeout",
             ),
         };
+
         self.context.step(step);
         tokio::select! {
             biased;
@@ -244,6 +248,7 @@ impl<'c> Client<'c> {
             .ledger
             .verify(context, context.fixture, &self.destination, copies)
             .await?;
+
         if !profile.has(Capability::PipelinedOrder) {
             return Ok(());
         }

@@ -100,6 +100,7 @@ impl<'c> Exposure<'c> {
         if suggests_connect && earlier_waves > 0 {
             return Some(self.unseen_connect);
         }
+
         self.poll(1 + earlier_waves * 2).await;
         match self.fault {
             _ if self.has_hit() => Some(Reach::Observed),

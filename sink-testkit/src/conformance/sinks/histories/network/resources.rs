@@ -66,6 +66,7 @@ impl Baseline {
             )))
         };
         client.eventually(under_load).await?;
+
         // A pool that has grown has more tasks, and so has a server on this runtime.
         client.proxy.cut().await;
         let limit = self.tasks + SLACK;
@@ -82,6 +83,7 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
     let before = client.proxy.traffic().bytes(Request);
     let sent = || client.proxy.traffic().bytes(Request) - before;
     let is_stalled = Cell::new(true);
+
     let ctx = client.context.first_attempt();
     let envelopes = client.envelopes(WIDTH, 16);
     let deliveries = envelopes.chunks(1).map(async |envelope| {
@@ -94,6 +96,7 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
             "Ok",
         )
     });
+
     let measure = async {
         // On a busy machine the first byte can be late, and a measurement of zero proves nothing.
         for _ in (0..100).take_while(|_| sent() == 0) {
@@ -109,6 +112,7 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
         is_stalled.set(false);
         client.heal().await.map(|()| bytes)
     };
+
     Ok(tokio::try_join!(try_join_all(deliveries), measure)?.1)
 }
 
@@ -145,6 +149,7 @@ impl Retirement {
         Self::Drained.retire(client).await?;
         sleep(client.context.profile.margin()).await;
         let (max_open, max_tasks) = (client.proxy.traffic().open + SLACK, tasks() + SLACK);
+
         for way in [
             Self::Drained,
             Self::NotDrained,
@@ -157,6 +162,7 @@ impl Retirement {
                 // A task that outlived its sink reconnects only after its backoff.
                 sleep(RECONNECT_BACKOFF).await;
             }
+
             let probe = async || {
                 let open = client.proxy.traffic().open;
                 Ok(
@@ -172,6 +178,7 @@ impl Retirement {
                 failure.with_note(&format!("the sinks were dropped {}", way.description()))
             })?;
         }
+
         check_idle(client).await
     }
 
@@ -189,6 +196,7 @@ impl Retirement {
         let sinks = (0..GENERATION).map(|_| client.with_new_sink());
         let sinks = sinks.collect::<Checked<Vec<_>>>()?;
         try_join_all(sinks.iter().map(|it| it.recover(2))).await?;
+
         match self {
             Self::NotDrained => return Ok(()),
             Self::Drained => {}
@@ -197,6 +205,7 @@ impl Retirement {
             }
             Self::DuringOutage => self.expose(client, &sinks, Refuse).await?,
         }
+
         let retirements = sinks.into_iter().map(async |it| {
             let drain = it.sink.drain(Instant::now() + TICK * 3);
             it.in_time("a drain", drain).await
@@ -217,6 +226,7 @@ impl Retirement {
         if self != Self::DuringStall {
             client.proxy.break_all(Break::Reset).await;
         }
+
         let hit = async {
             let reach = exposure.wait().await;
             // The other sinks need a moment to get as far.
@@ -228,6 +238,7 @@ impl Retirement {
             ended = try_join_all(sinks.iter().map(keep_delivering)) => return ended.map(drop),
             reach = hit => reach,
         };
+
         client.context.count_fault(reach);
         if reach == Reach::Missed {
             let check = format!("a fault that was not seen to hit ({fault})");
@@ -251,6 +262,7 @@ pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Ch
     let missing = context.fixture.options(&context.fixture.missing());
     rejected.push(("a missing destination", missing));
     let limit = client.proxy.traffic().open + SLACK;
+
     // Each sink makes one delivery, so that even a client with a single connection leaks one
     // connection per delivery if it leaks at all.
     let sinks = rejected.iter().cycle().take(rejected.len() * GENERATION);
@@ -266,6 +278,7 @@ pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Ch
             .await
     });
     try_join_all(deliveries).await?;
+
     let open = || client.proxy.traffic().open;
     let probe = async || Ok(at_most("connections of rejected sinks", limit, open()));
     client.eventually(probe).await

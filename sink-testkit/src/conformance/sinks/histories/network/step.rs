@@ -64,6 +64,7 @@ async fn break_idle(client: &Client<'_>, how: Break) -> Checked {
             0 => Reach::Immune,
             _ => Reach::Observed,
         });
+
     client.proxy.break_all(how).await;
     check_idle(client).await?;
     if how != Break::BlackHole && client.must_recover_at_once() {
@@ -85,6 +86,7 @@ async fn outage(client: &Client<'_>) -> Checked<bool> {
     let exposure = Exposure::new(client, OnAccept(Break::Close));
     client.inject(OnAccept(Break::Close)).await?;
     client.proxy.break_all(Break::Close).await;
+
     let reach = Cell::new(None);
     let count = async {
         let mut before = client.proxy.traffic().accepted;
@@ -112,6 +114,7 @@ async fn outage(client: &Client<'_>) -> Checked<bool> {
         }
         client.heal().await
     };
+
     // A delivery may fail on a pooled connection without trying to open another.
     let deliveries = async {
         client.send(1).await?;
@@ -123,6 +126,7 @@ async fn outage(client: &Client<'_>) -> Checked<bool> {
             }
         }
     };
+
     tokio::try_join!(deliveries, count)?;
     client.recover_fully().await?;
     let reach = reach.get().unwrap_or(Reach::Missed);
