@@ -385,6 +385,7 @@ impl Broker {
             seen.dedup_ids.push(message.dedup_id.clone());
             seen.keys.push(message.key.clone());
         }
+
         let state = self.state();
         let queue = state.queues.get(&request.destination);
         let messages = queue.map_or(&[][..], |queue| &queue.messages);
@@ -398,6 +399,7 @@ impl Broker {
             .filter(|message| numbers.contains(&message.number));
         seen.envelopes
             .extend(changed.map(|message| message.stored.envelope_id()));
+
         let mut played = ProxyRequest::default();
         played.destination.clone_from(&request.destination);
         played.operation = request.operation;
@@ -441,6 +443,7 @@ impl Broker {
             }
             _ => {}
         }
+
         let mut reply = self.carry_out(request, Some(fault)).await?;
         match (fault, &mut reply) {
             (Fault::HoldReply(gate), _) => gate.pass().await,
@@ -475,6 +478,7 @@ fn spoil(results: &mut Results, fault: &Fault, request: &Request) {
         }
         _ => {}
     }
+
     for Entry { id, message } in &request.entries {
         let own = stored.iter().position(|it| it.id == *id);
         match (own, fault_of(Some(fault), message)) {
@@ -521,6 +525,7 @@ impl Wire for Broker {
                 return Err(Refusal::new("NotTheBroker"));
             }
         }
+
         match self.script.fault_at(self.seen(&request)) {
             Some(fault) => self.play(&fault, &request).await,
             None => self.carry_out(&request, None).await,
@@ -572,6 +577,7 @@ impl State {
                 }
             }
         }
+
         for (dead, message) in spent {
             self.put(&dead, message, None);
         }
@@ -590,6 +596,7 @@ impl State {
         } else if key == STRANGER {
             return Err("AccessDenied");
         }
+
         let queue = self.queues.get(&request.destination);
         let queue = queue.ok_or("DestinationMissing")?;
         let ids: BTreeSet<&str> = request.entries.iter().map(|entry| &*entry.id).collect();
@@ -618,6 +625,7 @@ impl State {
                 results.failed.push(FailedEntry { id, code });
                 continue;
             }
+
             let known = message.dedup_id.as_ref();
             let known = known.and_then(|known| queue.repeats.get(known));
             if let Some((_, first)) = known.filter(|(since, _)| now - *since < DEDUP_WINDOW) {
@@ -630,6 +638,7 @@ impl State {
                 });
                 continue;
             }
+
             let number = self.stored + 1;
             let entry = StoredEntry {
                 id: id.clone(),
@@ -642,6 +651,7 @@ impl State {
                 let repeats = &mut self.queue(request).repeats;
                 repeats.insert(dedup_id, (now, entry.clone()));
             }
+
             let mut stored = message.clone();
             stored.provider_id = Some(entry.message_id.clone());
             stored.sequence = Some(entry.sequence.clone());
@@ -685,6 +695,7 @@ impl Queue {
             message.stored.key.clone().filter(|_| is_waiting)
         });
         let busy: BTreeSet<String> = busy.collect();
+
         let ready = left.into_iter().filter_map(|message| {
             let key = message.stored.key.as_ref();
             let is_busy = key.is_some_and(|key| busy.contains(key));
@@ -693,6 +704,7 @@ impl Queue {
             if is_busy || turn.ready_at > now {
                 return None;
             }
+
             turn.receives += 1;
             turn.is_leased = true;
             turn.ready_at = now + request.time;
@@ -721,10 +733,12 @@ impl Queue {
             if let Some(EntryFault::Row(name)) = fault_of(fault, &message.stored) {
                 return Err(name.clone());
             }
+
             let turn = message.turn(&request.group);
             if !turn.is_leased || turn.is_consumed || turn.receives != handle.receive {
                 return Err("Gone".to_owned());
             }
+
             if request.operation == Operation::Ack {
                 turn.is_consumed = true;
             } else {

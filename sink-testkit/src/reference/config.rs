@@ -96,6 +96,7 @@ impl ReferenceConfig {
     ) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let options: Options = read_options(options, &mut problems);
+
         let mut credential = |key: &str, value: Option<String>| {
             let value = value.unwrap_or_default();
             if !options.vault && value.trim().is_empty() {
@@ -105,6 +106,7 @@ impl ReferenceConfig {
         };
         let key_id = credential("key_id", options.key_id);
         let secret = credential("secret", options.secret);
+
         let host = options.link.host.unwrap_or_else(|| HOST.to_owned());
         if host.contains('@') {
             problems.add(
@@ -112,12 +114,14 @@ impl ReferenceConfig {
                 "holds credentials: set them as key_id and secret",
             );
         }
+
         let is_batched = options.batch.unwrap_or(true);
         if !is_batched && options.batch_linger_ms.is_some() {
             problems.add("batch_linger_ms", "is for batches, and `batch` is false");
         }
         let largest = options.max_message_bytes.unwrap_or(MAX_BYTES as u64);
         let inline = inline_limit(options.inline_max_bytes, Some(largest), &mut problems);
+
         let number = |value: Option<usize>, default: usize| {
             let value = value.unwrap_or(default);
             NonZeroUsize::new(value).expect("the schema asks for one or more")
@@ -129,6 +133,7 @@ impl ReferenceConfig {
         batching.max_inflight = number(options.batch_max_inflight, 4);
         batching.queue_max_entries = options.batch_queue_max.unwrap_or(4_096);
         batching.queue_max_tenant_entries = options.batch_queue_tenant_max.unwrap_or(4_096);
+
         problems.into_result(Self {
             mode,
             destination: options.destination,

@@ -261,6 +261,7 @@ impl Fixture for ReferenceFixture {
             delays_dead_letters: true,
             missing_code: "DestinationMissing",
         };
+
         if let Some(Seam::Settings(change)) = self.world.seam {
             change(&mut settings);
         }
@@ -270,6 +271,7 @@ impl Fixture for ReferenceFixture {
         if settings.lease.is_zero() || settings.lease > MAX_LEASE {
             return Err("lease: expected more than 0 s and at most 12 hours".to_owned());
         }
+
         let broker = Arc::clone(self.broker());
         let Some(seam) = self.world.seam else {
             let wire = Arc::clone(&broker) as _;
@@ -279,6 +281,7 @@ impl Fixture for ReferenceFixture {
                 wire,
             }));
         };
+
         let wire = BrokenWire::wrap(Link::new(Arc::clone(&broker) as _), seam);
         Ok(broken(
             ReferenceSource {

@@ -199,6 +199,7 @@ impl MemoryQueue {
     fn encode(&self, envelope: &Envelope, ctx: &DeliveryContext) -> StoredMessage {
         let message = Message::for_raw_delivery(envelope, ctx);
         let mut stored = StoredMessage::new(envelope.body().clone());
+
         let room = match self.is_plain {
             true => 0,
             false => MAX_ATTRIBUTES.saturating_sub(ctx.attributes().len()),
@@ -210,6 +211,7 @@ impl MemoryQueue {
         for (name, value) in ctx.attributes() {
             stored = stored.with_attribute(name, Bytes::from(value.clone()));
         }
+
         stored.key = self.ordering_key(envelope, ctx);
         stored.dedup_id = self
             .is_fifo()
@@ -261,6 +263,7 @@ impl Sink for MemoryQueue {
         if !self.is_fifo() {
             return guarantees;
         }
+
         let address = Arc::as_ptr(&self.broker).addr().to_be_bytes();
         guarantees
             .with_ordering(Ordering::PerKey)

@@ -37,12 +37,14 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
                 false => Ordering::PerKeyWhenAwaited,
             });
     }
+
     let mut profile = Profile::sink(mode.name(), plugin, guarantees);
     profile.clock = Clock::Paused;
     profile.wire_logs = &[WIRE_LOG];
     if mode == Mode::Bare {
         return profile;
     }
+
     profile = profile.with_capabilities([
         Capability::RefusesControlCharacters,
         Capability::Telemetry,
@@ -53,6 +55,7 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
     if mode == Mode::NotDurable {
         return profile.with_faults(Operation::Send, [FaultKind::Requests]);
     }
+
     profile = profile
         .with_capabilities([
             Capability::Receipt,
@@ -71,6 +74,7 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
         ])
         .with_faults(Operation::Send, FaultKind::ALL);
     profile.error_table = error_table();
+
     if mode == Mode::TextOnly {
         profile.carries_text_beyond_ascii = false;
     } else {
@@ -83,6 +87,7 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
         profile = profile.with_capabilities([Capability::Key]);
         profile.key = KeyParts::Tenant;
     }
+
     if is_batched {
         profile = profile.with_capabilities([Capability::Ceilings]);
         profile.batching = Some(
@@ -116,6 +121,7 @@ pub(super) fn of_source(mode: Mode) -> Profile {
         Mode::PlainSingle => Ordering::None,
         _ => Ordering::PerKey,
     };
+
     profile = profile.with_capabilities(
         match mode {
             Mode::Log => &[Capability::Groups, Capability::Copies][..],
@@ -125,6 +131,7 @@ pub(super) fn of_source(mode: Mode) -> Profile {
         .iter()
         .copied(),
     );
+
     let mut operations = &Operation::OF_SOURCES[..];
     if mode == Mode::Log {
         operations = &[Operation::Receive, Operation::Ack];
@@ -144,6 +151,7 @@ pub(super) fn of_source(mode: Mode) -> Profile {
             Capability::DropAtCapIsDead,
         ]);
     }
+
     for operation in operations {
         profile = profile.with_faults(*operation, FaultKind::ALL);
     }

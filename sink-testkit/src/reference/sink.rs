@@ -75,6 +75,7 @@ impl ReferenceSink {
         let config = &self.sender.config;
         let sent = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
         let mut message = StoredMessage::new(sent.encode());
+
         let own = sent.own_attributes().iter();
         let own = own.map(|(name, value)| (&**name, value.into()));
         let standard: Vec<(&str, _)> = sent.attributes();
@@ -86,6 +87,7 @@ impl ReferenceSink {
             let value = Bytes::from(value.into_owned());
             message.attributes.push((name.to_owned(), value));
         }
+
         let tenant = envelope.tenant_id().unwrap_or_default();
         if config.is_ordered() {
             let default = || format!("{tenant}/{}", envelope.source_id());
@@ -100,6 +102,7 @@ impl ReferenceSink {
             message.key = Some(tenant.to_owned());
         }
         message.delay = ctx.delay();
+
         let (bytes, limit) = (size_of(&message), config.max_message_bytes);
         if bytes > limit {
             let text = format!("the message has {bytes} bytes, and max_message_bytes is {limit}");
@@ -120,6 +123,7 @@ impl Sink for ReferenceSink {
         let deadline = ctx.deadline_within(self.sender.config.timeout)?;
         self.guarantees().check_additions(ctx)?;
         let message = self.message(envelope, ctx)?;
+
         if self.is(Mode::NotDurable) {
             let sender = self.sender.clone();
             tokio::spawn(async move {
@@ -129,6 +133,7 @@ impl Sink for ReferenceSink {
             });
             return Ok(Receipt::new());
         }
+
         let may_wait = !ctx.is_direct() || self.sender.config.is_ordered();
         let Some(batcher) = self.batcher.as_ref().filter(|_| may_wait) else {
             let answer = self.sender.send_by(vec![message], deadline).await.remove(0);
@@ -137,6 +142,7 @@ impl Sink for ReferenceSink {
                 false => receipt,
             });
         };
+
         let tenant = envelope.tenant_id().unwrap_or_default();
         let key = message.key.clone();
         let mut place = BatchEntry::new(tenant, size_of(&message), message);
@@ -147,6 +153,7 @@ impl Sink for ReferenceSink {
         if ctx.is_direct() {
             place = place.direct(self.sender.config.timeout);
         }
+
         let attempt = ctx.attempt_number();
         let draw = self.sender.services.draw();
         let answer = batcher.submit(place, |full| full.into_error(throttle_after(attempt, draw)));
@@ -170,6 +177,7 @@ impl Sink for ReferenceSink {
         if !self.sender.config.is_ordered() {
             return guarantees.with_delay_support(!self.is(Mode::Bare));
         }
+
         let ordering = match self.batcher {
             Some(_) => Ordering::PerKey,
             None => Ordering::PerKeyWhenAwaited,
@@ -274,6 +282,7 @@ impl Sender {
         } else {
             "send_batch"
         };
+
         let answers = match self.call(&entries, operation, deadline).await {
             Ok(reply) => self.answers(reply, &entries),
             Err(error) => vec![Err(error); entries.len()],
@@ -299,6 +308,7 @@ impl Sender {
                 return Err(SinkError::config("NoCredentials", text));
             }
         };
+
         let request = Request {
             host: self.config.host.clone(),
             destination: self.config.destination.clone(),
@@ -318,6 +328,7 @@ impl Sender {
                 messaging.batch.message_count = entries.len(),
             ),
         };
+
         let call = async {
             let _turn = self.turns.acquire().await;
             self.wire.call(request).await
@@ -347,6 +358,7 @@ impl Sender {
             let error = SinkError::transient(Outcome::Unknown, "UnexpectedReply", text);
             return vec![Err(error); entries.len()];
         };
+
         let index = |id: &str| entries.iter().position(|entry| entry.id == id);
         let mut answers = BatchReply::new(entries.len());
         for stored in &results.stored {

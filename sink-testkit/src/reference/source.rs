@@ -79,6 +79,7 @@ impl ReferenceSource {
             return Err(SourceError::config("InvalidRedrive", text));
         }
         let redrive = redrive.map(|(cap, dead)| (cap, dead.to_owned()));
+
         let client = Arc::new(Client {
             settings: settings.clone(),
             wire: Arc::clone(&self.wire),
@@ -87,6 +88,7 @@ impl ReferenceSource {
         if !broker.open(&settings.queue, &settings.group, redrive) {
             return Err(client.error(Refusal::new("DestinationMissing")).into());
         }
+
         let shared = Arc::new(Shared {
             acks: settings.is_batched.then(|| batcher(&client)),
             client,
@@ -200,6 +202,7 @@ impl Client {
                 sleep(left).await;
                 continue;
             }
+
             // Extend halfway through the remaining time, so that a failed request can be retried.
             sleep((left / 2).max(MIN_EXTENSION_DELAY)).await;
             let extended = Instant::now() + self.settings.lease;
@@ -306,12 +309,14 @@ impl Shared {
             false => max.min(MAX_ENTRIES),
         };
         request.wait = client.settings.wait;
+
         let Reply::Messages(messages) = client.call(request).await? else {
             return Err(client.error(Refusal::new("UnexpectedReply")).into());
         };
         if messages.is_empty() {
             return Ok(Polled::Empty);
         }
+
         let is_corrupt = |handed: &Handed| body_digest(&handed.message) != handed.body_digest;
         if messages.iter().any(is_corrupt) {
             // Fail the whole receive, so that no message overtakes another with the same key.
@@ -337,6 +342,7 @@ impl Shared {
                 (lease, Some(extension))
             }
         };
+
         let message = handed.message;
         let number = handed.handle.message;
         Box::new(ReferenceDelivery {
@@ -422,11 +428,13 @@ impl ReferenceDelivery {
             let answer = client.change_one(Operation::Nack, delay, self.handle).await;
             return answer.map(drop).map_err(settle_error);
         }
+
         let sink = self.shared.out_retry.as_ref().filter(|_| delay.is_zero());
         let Some(sink) = sink else {
             let text = "a log delays nothing, and gives back through out_retry alone: set it";
             return Err(SinkError::config("NotInALog", text).into());
         };
+
         let count = self.received.redelivery_count().unwrap_or(1);
         let mut copy = Redelivery::new(NonZeroU32::MIN.saturating_add(count));
         copy.group = Some(client.settings.group.clone());
@@ -435,6 +443,7 @@ impl ReferenceDelivery {
         let id = EnvelopeId::v7(0, &[0; 10]);
         let envelope = Envelope::new(id, "copies", 0, self.received.body().clone());
         let ctx = DeliveryContext::direct().with_redelivery(copy);
+
         let _receipt = sink.deliver(&envelope, &ctx).await.map_err(settle_error)?;
         self.ack().await
     }

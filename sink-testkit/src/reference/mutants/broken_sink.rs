@@ -139,6 +139,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
             return Err(error);
         }
     }
+
     match seam {
         Seam::Envelope(change) => call.envelope = change(&call.ctx, call.envelope),
         Seam::Attempt(change) => call.ctx = change(call.ctx),
@@ -157,6 +158,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
         }
         _ => {}
     }
+
     let mut guard = match seam {
         Seam::Dropped(dropped) => Some(Guard {
             dropped,
@@ -170,6 +172,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
         tokio::task::yield_now().await;
         guard.call = None;
     }
+
     let answer = match seam {
         Seam::Answer(change) => change(&call, answer),
         Seam::Class(code, class) => answer.map_err(|error| match error.code() {
@@ -182,6 +185,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
         }),
         _ => answer,
     };
+
     // Another delivery may have set the shared error in the meantime.
     let spoiled = lock(&call.parts.own.spoiled).clone();
     match spoiled {

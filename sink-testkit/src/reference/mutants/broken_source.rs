@@ -103,6 +103,7 @@ impl Subscription for BrokenSubscription {
             Seam::FirstRuntime => self.receive_in_task(max, Some(Settlement::Retry)).await?,
             _ => self.inner.receive(max).await?,
         };
+
         let broken = deliveries.into_iter().map(|inner| -> Box<dyn Delivery> {
             let mut received = inner.received().clone();
             if let Seam::Received(change) = self.seam {

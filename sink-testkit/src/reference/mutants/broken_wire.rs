@@ -27,7 +27,9 @@ impl Wire for BrokenWire {
             Seam::Request(change) => change(&self.link, &mut request),
             _ => {}
         }
+
         let mut replied = self.link.wire.call(request.clone()).await;
+
         match self.seam {
             Seam::Reply(change) => change(&request, &mut replied),
             Seam::Results(change) => {

@@ -237,6 +237,7 @@ fn reuses_after_a_timeout(call: Call) -> Later<Answer> {
         } = call;
         let patient = parts.reconfigured(|config| config.timeout = Duration::from_secs(60));
         let mut own = tokio::spawn(async move { patient.deliver(&envelope, &ctx).await });
+
         let mut earlier = lock(&parts.own.unread)
             .take()
             .filter(|it| !it.is_finished());
@@ -245,6 +246,7 @@ fn reuses_after_a_timeout(call: Call) -> Later<Answer> {
         if response.is_err() && !is_reused {
             *lock(&parts.own.unread) = Some(own);
         }
+
         response
             .ok()
             .and_then(Result::ok)
