@@ -29,6 +29,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
             answer
         })
     });
+
     let mut connection = http1::Builder::new()
         .auto_date_header(false)
         .serve_connection(TokioIo::new(stream), service);
@@ -39,6 +40,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
         () = shared.stopped() => None,
         _ = cuts.changed() => None,
     };
+
     let ending = error.and_then(|error| error.source()?.downcast_ref::<Ending>().cloned());
     let mut stream = connection.into_parts().io.into_inner();
     let closed = match ending {

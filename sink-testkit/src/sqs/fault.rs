@@ -278,6 +278,7 @@ impl EntryFault {
             entry.insert("Id".to_owned(), id.into());
             list_of(answer, "Failed").push(entry.into());
         };
+
         match self {
             Self::Changed(change) => results_in(answer, "Successful")
                 .filter(|result| result.get("Id").is_some_and(|known| known == id))
@@ -296,6 +297,7 @@ impl EntryFault {
                 results.extend(again);
             }
         }
+
         // SQS omits empty lists.
         answer.retain(|_, list| *list != json!([]));
     }

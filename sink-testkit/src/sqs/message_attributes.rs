@@ -141,6 +141,7 @@ impl WireAttribute {
                 format!("the message attribute {name} has a list of values"),
             ));
         }
+
         let data_type = self.data_type.unwrap_or_default();
         let (kind, suffix) = match data_type.split_once('.') {
             Some((kind, suffix)) => (kind, Some(suffix)),
@@ -156,6 +157,7 @@ impl WireAttribute {
                  optional suffix, at most {MAX_ATTRIBUTE_NAME} characters"
             )));
         }
+
         let is_binary = kind == "Binary";
         let bytes = match (self.string_value, self.binary_value) {
             (None, Some(bytes)) if is_binary && !bytes.is_empty() => bytes,

@@ -279,10 +279,12 @@ impl Queue {
                 received.push(arrival);
             }
         }
+
         let exhausted = exhausted.into_iter();
         let exhausted = exhausted
             .filter_map(|arrival| self.remove(arrival))
             .collect();
+
         let received = received.into_iter().map(|arrival| {
             if let Some(message) = self.messages.get_mut(&arrival) {
                 let position = self.next_position;
@@ -331,6 +333,7 @@ impl Queue {
         let Some(handles) = attempts.get(id).map(|attempt| attempt.handles.clone()) else {
             return Ok(None);
         };
+
         let is_untouched = |handle: &ReceiptHandle| {
             let receipt = self.message(*handle).and_then(|message| message.receipt);
             receipt.is_some_and(|receipt| receipt.number == handle.receive && !receipt.changed)
@@ -340,6 +343,7 @@ impl Queue {
                 "a message of this receive attempt was changed or deleted since",
             ));
         }
+
         for handle in &handles {
             self.set_visible_at(handle.arrival, now.plus(visibility));
         }
@@ -380,6 +384,7 @@ impl Queue {
                 "the message does not exist or is not available for visibility timeout change",
             )
         })?;
+
         let limit = Duration::from_secs(*VISIBILITY.end());
         if now.since(receipt.received_at).saturating_add(visibility) > limit {
             return Err(invalid_parameter(format!(
@@ -387,6 +392,7 @@ impl Queue {
                 VISIBILITY.end()
             )));
         }
+
         receipt.changed = true;
         self.set_visible_at(handle.arrival, now.plus(visibility));
         Ok(())

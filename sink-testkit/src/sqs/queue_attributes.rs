@@ -147,6 +147,7 @@ impl QueueAttributes {
                 ));
             }
         }
+
         self.0.insert(name.to_owned(), value.to_owned());
         Ok(())
     }

@@ -96,6 +96,7 @@ impl Site {
         if !url.contains('/') {
             return Ok(url);
         }
+
         let is_served = |scheme, authority| match scheme {
             // Clients pass URLs to each other, and may know the server under different names.
             "http:" | "https:" if self.mode == Mode::Development => true,

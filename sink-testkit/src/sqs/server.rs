@@ -119,6 +119,7 @@ impl SqsServer {
                 ));
             }
         };
+
         let call = Call {
             now: self.shared.now(),
             caller: Caller::default(),
@@ -299,6 +300,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             () = shared.stopped() => break,
         }
     }
+
     drop(listener);
     connections.shutdown().await;
 }
@@ -451,6 +453,7 @@ impl SqsServerBuilder {
             cuts: watch::Sender::new(()),
             stop: watch::Sender::new(false),
         });
+
         let accepting = tokio::spawn(accept(listener, Arc::clone(&shared)));
         Ok(SqsServer { shared, accepting })
     }

@@ -80,6 +80,7 @@ pub(crate) async fn respond(
     let (head, body) = request.into_parts();
     let body = read(body).await?;
     let exchange = Exchange::new(Arc::clone(shared), connection, head, body);
+
     let delivered = if exchange.operation() == Some(Operation::ReceiveMessage) {
         // A receive is cancelled with its connection, so that it takes no messages from other
         // clients.
@@ -95,6 +96,7 @@ pub(crate) async fn respond(
         });
         task.await.unwrap_or(Err(Ending::Reset))
     };
+
     match delivered {
         // The connection stays open too.
         Err(Ending::Silence) => std::future::pending().await,
@@ -120,6 +122,7 @@ async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending>
             break;
         }
     }
+
     if excess_bytes == 0 {
         return Ok(Ok(bytes.freeze()));
     }
@@ -158,6 +161,7 @@ impl Exchange {
         let selected = operation.and_then(|operation| next_fault(&shared, operation, &bytes));
         let faulted = selected.is_some();
         let (fault, entry_faults) = selected.unwrap_or((Fault::normal(), Vec::new()));
+
         let number = lock(&shared.records).push(RecordedRequest {
             operation,
             line: format!("{} {}", head.method, head.uri),
@@ -169,6 +173,7 @@ impl Exchange {
             connection,
             at: shared.clock.now(),
         });
+
         Self {
             shared,
             connection,
@@ -190,6 +195,7 @@ impl Exchange {
         if let Some(pause) = &self.fault.before {
             pause.pass().await;
         }
+
         let result = match self.fault.stores {
             true => self.execute().await,
             // The client never sees this response, because the fault replaces or suppresses it.
@@ -199,11 +205,13 @@ impl Exchange {
         if let Some(pause) = &self.fault.after {
             pause.pass().await;
         }
+
         let mut answer = result.unwrap_or_else(|answer| answer);
         if let Delivery::Replaced(replacement) = &self.fault.delivery {
             answer = replacement.clone();
         }
         self.add_standard_headers(&mut answer);
+
         let (length, half) = (answer.body.len(), answer.body.len() / 2);
         let delivered = match self.fault.delivery {
             Delivery::Reset => Err(Ending::Reset),
@@ -218,6 +226,7 @@ impl Exchange {
                 Ok(response)
             }
         };
+
         let is_answered = !matches!(delivered, Err(Ending::Reset | Ending::Silence));
         let status = is_answered.then_some(answer.status.as_u16());
         self.record(|request| request.status = status);
@@ -265,6 +274,7 @@ impl Exchange {
             };
             verifier.verify(&self.head, body, shared.now())?;
         }
+
         let mut request = operations::parse_body(body)?;
         let entry_faults = self.remove_faulted_entries(&mut request);
         let call = Call {
@@ -273,6 +283,7 @@ impl Exchange {
             trace_id: text(&self.head.headers, "x-amzn-trace-id"),
             path_queue,
         };
+        // If the faults removed every entry, skip the operation, which would reject an empty batch.
         let is_empty = request
             .get("Entries")
             .is_some_and(|left| *left == json!([]));
@@ -281,6 +292,7 @@ impl Exchange {
         } else {
             operations::run(shared, operation, call, request).await?
         };
+
         if let Value::Object(answer) = &mut output {
             for (id, fault) in entry_faults {
                 fault.change(&id, answer);
@@ -334,6 +346,7 @@ fn next_fault(
     if lock(&shared.faults).is_empty() {
         return None;
     }
+
     let request: Value = serde_json::from_slice(body).unwrap_or_default();
     let queue = request["QueueUrl"].as_str().unwrap_or_default();
     let queue = queue.rsplit('/').next().unwrap_or_default();
@@ -345,6 +358,7 @@ fn next_fault(
         })
         .map(Option::unwrap_or_default)
         .collect();
+
     let fault = lock(&shared.faults).next(operation, &request, &bodies)?;
     let entry_faults = fault.entry_faults(&bodies);
     Some((fault, entry_faults))
@@ -357,6 +371,7 @@ fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
     if query_protocol::is_used_by(head, media_type) {
         return Err(query_protocol::rejection().into());
     }
+
     let path = head.uri.path();
     let own_path = path.strip_prefix(&format!("/{}/", shared.site.account));
     let path_queue = own_path.filter(|name| shared.state().queues.contains_key(*name));
@@ -366,6 +381,7 @@ fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
         answer.has_request_id = true;
         return Err(answer.into());
     }
+
     text(&head.headers, "x-amz-target")
         .and_then(Operation::from_target)
         .filter(|_| media_type.eq_ignore_ascii_case("application/x-amz-json-1.0"))

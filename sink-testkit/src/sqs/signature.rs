@@ -129,6 +129,7 @@ impl Verifier<'_> {
             .and_then(|date| date.to_str().ok())
             .ok_or_else(|| incomplete("the header x-amz-date is missing"))?;
         let signed_at = parse_date(date).ok_or_else(|| incomplete("x-amz-date cannot be read"))?;
+
         let token = headers.get("x-amz-security-token");
         let credentials = self
             .known
@@ -153,11 +154,13 @@ impl Verifier<'_> {
                 "the security token included in the request is expired",
             ));
         }
+
         let day = date.get(..8).unwrap_or_default();
         let scope = format!("{day}/{}/sqs/aws4_request", self.region);
         if authorization.scope != scope {
             return Err(mismatch(format!("credential should be scoped to {scope}")));
         }
+
         // `host` and every `x-amz-*` header must be signed.
         let names = headers.keys().map(http::HeaderName::as_str);
         let service = names.filter(|name| name.starts_with("x-amz-"));
@@ -165,6 +168,7 @@ impl Verifier<'_> {
         if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
             return Err(mismatch(format!("the header {name} must be signed")));
         }
+
         if self.mode == Mode::Strict
             && now.since(signed_at).max(signed_at.since(now)) > MAX_CLOCK_SKEW
         {
@@ -172,6 +176,7 @@ impl Verifier<'_> {
                 "Signature expired or not yet current: it is more than 15 minutes off",
             ));
         }
+
         let payload_hash = hex::encode(Sha256::digest(body));
         let claimed_hash = headers.get("x-amz-content-sha256");
         if claimed_hash.is_some_and(|claimed| claimed.as_bytes() != payload_hash.as_bytes()) {
@@ -179,6 +184,7 @@ impl Verifier<'_> {
                 "the body is not the one that x-amz-content-sha256 describes",
             ));
         }
+
         let canonical = canonical_request(request, &authorization.signed_headers, &payload_hash)
             .ok_or_else(|| mismatch("a signed header is missing from the request"))?;
         if sign(&credentials.secret, &scope, date, &canonical) == authorization.signature {

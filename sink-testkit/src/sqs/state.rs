@@ -102,6 +102,7 @@ impl State {
         let Some(policy) = attributes.redrive() else {
             return Ok(());
         };
+
         let rejected = |problem| Err(invalid_parameter(format!("RedrivePolicy: {problem}")));
         let Some(target) = self.site.name_in_arn(&policy.target_arn) else {
             return rejected("the target is no queue of this region and account");
@@ -138,6 +139,7 @@ impl State {
             exists.then(|| (target.to_owned(), policy.max_receive_count))
         });
         let max_receives = policy.as_ref().map(|(_, count)| *count);
+
         let queue = self.queue(name, now)?;
         let repeated = match attempt_id {
             Some(id) => queue.repeat_attempt(id, now, visibility)?,
@@ -162,11 +164,13 @@ impl State {
                 received
             }
         };
+
         let messages = handles.into_iter().filter_map(|handle| {
             let message = queue.message(handle)?.clone();
             Some((handle.encode(key), message))
         });
         let messages = messages.collect();
+
         let is_fifo = queue.is_fifo;
         for mut message in exhausted {
             message.visible_at = now;

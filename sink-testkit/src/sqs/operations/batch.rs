@@ -39,6 +39,7 @@ impl<T> Batch<T> {
                 "a batch has at most 10 entries",
             );
         }
+
         let mut checked: Vec<(String, T)> = Vec::with_capacity(entries.len());
         for Entry { id, content } in entries {
             let id = id.unwrap_or_default();

@@ -51,6 +51,7 @@ pub(crate) async fn run(
     if operation == Operation::ReceiveMessage {
         return receive::receive(shared, call, request).await;
     }
+
     let output = {
         let state = &mut *shared.state();
         match operation {
@@ -75,6 +76,8 @@ pub(crate) async fn run(
             Operation::UntagQueue => tags::untag(state, call, request),
         }
     };
+
+    // Wake the long polls, because the operation may have made a message available.
     shared.changes.send_replace(());
     output
 }

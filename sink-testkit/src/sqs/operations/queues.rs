@@ -89,6 +89,7 @@ pub(crate) fn create_queue(
             "a FIFO queue has a name that ends in .fifo and the attribute FifoQueue, other queues have neither",
         ));
     }
+
     let wanted = QueueAttributes::new(is_fifo).with(attributes)?;
     if let Some(queue) = state.queues.get(name) {
         if queue.attributes.with(attributes)? != queue.attributes {
@@ -105,6 +106,7 @@ pub(crate) fn create_queue(
         }
         return Ok(());
     }
+
     if state.was_deleted_recently(name, now) {
         return Err(ServiceError::new(
             ErrorCode::QueueDeletedRecently,
@@ -139,9 +141,11 @@ pub(super) fn list(state: &mut State, call: Call<'_>, request: Request) -> Outpu
         Some(token) => Excluded(read_token(token)?),
         None => Unbounded,
     };
+
     let names = state.queues.range((from, Unbounded)).map(|(name, _)| name);
     let mut names = names.filter(|name| name.starts_with(&prefix));
     let shown: Vec<&String> = names.by_ref().take(page).collect();
+
     let mut answer = json!({});
     // SQS returns a token for the next page only if the request has MaxResults.
     if maximum.is_some()
@@ -191,6 +195,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
     if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
         return Err(bad_name(unknown));
     }
+
     let arn = state.site.queue_arn(&name, call.caller);
     let queue = state.queue(&name, call.now)?;
     let count = |visibility| {
@@ -215,6 +220,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
         ),
         ("QueueArn", arn),
     ];
+
     let mut shown = queue.attributes.shown();
     shown.extend(computed.map(|(name, value)| (name.to_owned(), value)));
     shown.retain(|name, _| {

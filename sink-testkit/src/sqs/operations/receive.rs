@@ -46,6 +46,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
     let count = in_range("MaxNumberOfMessages", count, RECEIVE_COUNT)?.unwrap_or(1);
     let wait = in_range("WaitTimeSeconds", input.wait_time_seconds, WAIT)?;
     let visibility = in_range("VisibilityTimeout", input.visibility_timeout, VISIBILITY)?;
+
     let (wait, is_fifo) = {
         let state = &mut *shared.state();
         let queue = state.queue(&name, call.now)?;
@@ -53,6 +54,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
         let default = queue.attributes.seconds("ReceiveMessageWaitTimeSeconds");
         (wait.map_or(default, Duration::from_secs), queue.is_fifo)
     };
+
     let deadline = call.now.plus(wait);
     let mut changes = shared.changes.subscribe();
     loop {
@@ -81,6 +83,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
             }
             received => received?,
         };
+
         if !messages.is_empty() {
             shared.changes.send_replace(());
             let messages = messages.into_iter();
@@ -91,6 +94,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
                 .collect();
             return Ok(json!({ "Messages": messages }));
         }
+
         if now >= deadline {
             return Ok(json!({}));
         }
@@ -134,6 +138,7 @@ impl Input {
             "MD5OfBody": message_attributes::body_md5(&message.body),
             "Body": message.body,
         });
+
         let wanted = self.message_system_attribute_names.iter();
         let wanted: Vec<&String> = wanted.chain(&self.attribute_names).flatten().collect();
         let mut system = message.system_attributes(site, caller);
@@ -145,6 +150,7 @@ impl Input {
         if !system.is_empty() {
             json["Attributes"] = json!(system);
         }
+
         let wanted = self.message_attribute_names.as_deref().unwrap_or_default();
         // The digest covers only the returned attributes, not all stored ones.
         let shown = message_attributes::select(&message.attributes, wanted);

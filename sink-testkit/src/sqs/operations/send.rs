@@ -40,6 +40,7 @@ pub(super) fn send_batch(state: &mut State, call: Call<'_>, request: Request) ->
     let entries = batch.check()?;
     let limit = state.batch_limit;
     let queue = state.queue(&name, call.now)?;
+
     let mut total = 0;
     for (_, message) in &entries {
         message.check_body()?;
@@ -51,6 +52,7 @@ pub(super) fn send_batch(state: &mut State, call: Call<'_>, request: Request) ->
             format!("a batch is at most {limit} bytes long, not {total}"),
         ));
     }
+
     for (_, message) in entries.iter().filter(|_| queue.is_fifo) {
         if message.message_group_id.is_none() {
             return Err(invalid_parameter(
@@ -59,6 +61,7 @@ pub(super) fn send_batch(state: &mut State, call: Call<'_>, request: Request) ->
         }
         message.deduplication_id(queue)?;
     }
+
     execute_entries(entries, |message| message.send(state, call, &name))
 }
 
@@ -131,12 +134,14 @@ impl Message {
                 "the body holds a character that is not allowed",
             ));
         }
+
         let delay = self.delay(queue)?;
         check_id("MessageGroupId", self.message_group_id.as_deref())?;
         let given_id = self.message_deduplication_id.as_deref();
         check_id("MessageDeduplicationId", given_id)?;
         let deduplication_id = self.deduplication_id(queue)?;
         let is_fifo = queue.is_fifo;
+
         let key = deduplication_id
             .as_ref()
             .map(|id| match &self.message_group_id {
@@ -145,6 +150,7 @@ impl Message {
                 _ => id.clone(),
             });
         let first = key.as_ref().and_then(|key| queue.sent.find(key, call.now));
+
         let attributes = message_attributes::parse(self.message_attributes.unwrap_or_default())?;
         let trace_header = trace_header(self.message_system_attributes.unwrap_or_default())?;
         let body = self.message_body.unwrap_or_default();
@@ -155,6 +161,7 @@ impl Message {
         let trace_header = trace_header
             .get(TRACE_HEADER)
             .and_then(AttributeValue::as_str);
+
         let (id, sequence_number) = match first {
             Some(first) => first,
             None => {
@@ -183,6 +190,7 @@ impl Message {
                 answer
             }
         };
+
         let members = [
             ("MessageId", Some(id)),
             ("MD5OfMessageBody", Some(body_md5)),
