@@ -44,6 +44,7 @@ impl Backlog {
             HostServices::new().with_seed(1),
             DispatchSettings::default(),
         );
+
         let dispatcher = tokio::spawn(async move {
             dispatcher.run(Stop::new()).await;
         });

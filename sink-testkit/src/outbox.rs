@@ -92,6 +92,7 @@ pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
             })*
         };
     }
+
     play! {
         each_delivery_comes_once_and_whole
         those_of_one_source_come_in_the_order_of_their_acceptance
@@ -103,10 +104,12 @@ pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
         settling_twice_changes_nothing
         after_a_kill_what_has_not_ended_comes_again
     }
+
     if !make().await.outbox().supports_strict_order() {
         eprintln!("strict order: not applicable, so not proved: the outbox does not support it");
         return report(&failures);
     }
+
     play! {
         strict::a_strict_key_is_scoped_by_sink_and_tenant
         strict::a_pending_head_blocks_its_key
@@ -143,6 +146,7 @@ async fn each_delivery_comes_once_and_whole<F: OutboxFixture>(fixture: F) -> Che
         .with_idempotency_key("once")
         .with_verification(Verification::new("ok", true));
     fixture.push(&hook, &["a", "b"]).await;
+
     let due = claim(&fixture).await?;
     check_eq("claim", &names(&["1a", "1b"]), &sorted(&due))?;
     for due in &due {
@@ -169,6 +173,7 @@ async fn each_delivery_comes_once_and_whole<F: OutboxFixture>(fixture: F) -> Che
             .map(|(part, _)| *part);
         check_eq("parts that differ", &Vec::new(), &differ.collect())?;
     }
+
     check_eq("claim again", &names(&[]), &sorted(&claim(&fixture).await?))?;
     settle(&fixture, due, |_| delivered()).await?;
     check_eq(
@@ -231,9 +236,11 @@ async fn a_retry_comes_after_its_pause_with_what_was_tried<F: OutboxFixture>(
         due.tries.maybe_stored = true;
     }
     let tries = due.first().map(|due| due.tries);
+
     let began = Instant::now();
     settle(&fixture, due, |_| End::Retry(BACKOFF, busy())).await?;
     let due = next(&fixture).await?;
+
     // A store may count in milliseconds.
     let waited = began.elapsed() + Duration::from_millis(1);
     check(
@@ -254,6 +261,7 @@ async fn a_claim_takes_what_it_has_capacity_for_and_tenants_take_turns<F: Outbox
         let tenant = if number < 20 { "acme" } else { "globex" };
         fixture.push(&hook(number, tenant), &["a"]).await;
     }
+
     let mut claimed = Claim::new(&DispatchSettings::default());
     let left = claimed.left("a", Some("acme"));
     let mut due = Vec::new();
@@ -266,6 +274,7 @@ async fn a_claim_takes_what_it_has_capacity_for_and_tenants_take_turns<F: Outbox
         &left,
         &due.len(),
     )?;
+
     let first = due
         .iter()
         .filter(|due| due.envelope.tenant_id() == Some("acme"));
@@ -310,6 +319,7 @@ async fn what_moves_goes_to_each_sink_that_has_none_for_its_hook<F: OutboxFixtur
         &names(&["1c", "2c"]),
         &labels(&due),
     )?;
+
     settle(&fixture, due.split_off(1), |_| delivered()).await?;
     settle(&fixture, due, |_| to(&["a", "b"])).await?;
     let due = next(&fixture).await?;
@@ -318,6 +328,7 @@ async fn what_moves_goes_to_each_sink_that_has_none_for_its_hook<F: OutboxFixtur
         &names(&["1a"]),
         &labels(&due),
     )?;
+
     settle(&fixture, due, |_| to(&["b"])).await?;
     check_eq(
         "a moves to b",
@@ -331,6 +342,7 @@ async fn settling_twice_changes_nothing<F: OutboxFixture>(fixture: F) -> Checked
     for number in 0..5 {
         fixture.push(&hook(number, "acme"), &["a", "b"]).await;
     }
+
     let due = claim(&fixture).await?;
     let ended = due.into_iter().filter(|due| &*due.sink == "a").map(|due| {
         let end = match due.envelope.received_at() {
@@ -343,10 +355,12 @@ async fn settling_twice_changes_nothing<F: OutboxFixture>(fixture: F) -> Checked
         Ended::new(due, end)
     });
     let ended: Vec<_> = ended.collect();
+
     for _ in 0..2 {
         let settled = fixture.outbox().settle(&ended).await;
         settled.map_err(|error| Failure::new("settle", "Ok", error.to_string()))?;
     }
+
     let due = next(&fixture).await?;
     check_eq("claim", &names(&["2a", "3c", "4a"]), &sorted(&due))
 }
@@ -357,6 +371,7 @@ async fn after_a_kill_what_has_not_ended_comes_again<F: OutboxFixture>(fixture: 
     for number in 0..5 {
         fixture.push(&hook(number, "acme"), &["a"]).await;
     }
+
     let mut due = claim(&fixture).await?;
     due.retain_mut(|due| {
         due.tries.attempts = 1;
@@ -369,6 +384,7 @@ async fn after_a_kill_what_has_not_ended_comes_again<F: OutboxFixture>(fixture: 
         _ => End::Retry(Duration::from_secs(3_600), busy()),
     })
     .await?;
+
     let Some(fixture) = fixture.reopen().await else {
         return Ok(());
     };

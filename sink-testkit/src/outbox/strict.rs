@@ -47,6 +47,7 @@ pub(super) async fn a_head_that_ends_unblocks_exactly_one_successor<F: OutboxFix
         push(&fixture, number, "acme", "x", &["a"]).await;
     }
     let mut head = expect(&fixture, "first claim", &["0a"]).await?;
+
     for (step, end, next) in [
         ("delivered", delivered(), &["1a"][..]),
         ("dead-lettered", End::Dead(busy()), &["2a"]),
