@@ -40,24 +40,49 @@ async fn an_outage_opens_the_breaker_until_a_probe_succeeds() {
 
 #[tokio::test]
 async fn deliberate_retries_and_unreadable_messages_do_not_open_the_breaker() {
-    let place = with_hooks(10).await;
-    for _ in 0..5 {
-        place.send_raw("{}").await;
-        let claim = ClaimRef::new("acme", ClaimId::new(0, 0, 0)).unwrap();
-        place.send_by_claim(&envelope("a large body"), claim).await;
+    enum Cause {
+        DeliberateRetry,
+        Undecodable,
+        NoClaimStore,
     }
-    place.configure("echo retry_after=1; exit 75", ONE_ATTEMPT);
-    let worker = Observed::start(&place).await;
-    worker.serves("/health", "nothing_acknowledged").await;
-    worker
-        .serves(
-            "/metrics",
-            "ankusa_worker_dead_letters_total{queue=\"hooks\"} 20",
-        )
-        .await;
-    let ran = worker.stop().await;
-    ran.says(&["the last attempt failed: cannot decode the message: it is another producer's"]);
-    assert!(!ran.stderr.contains("breaker"), "{}", ran.stderr);
+
+    // Each cause has its own run, because a worker logs only one dead letter a minute.
+    for (cause, logged) in [
+        (
+            Cause::DeliberateRetry,
+            "a message was dead-lettered after its last attempt",
+        ),
+        (
+            Cause::Undecodable,
+            "the last attempt failed: cannot decode the message: it is another producer's",
+        ),
+        (
+            Cause::NoClaimStore,
+            "the last attempt failed: its body is in a claim store: set claim_check.url",
+        ),
+    ] {
+        let place = with_hooks(0).await;
+        for _ in 0..10 {
+            match cause {
+                Cause::DeliberateRetry => place.send(&envelope("a hook")).await,
+                Cause::Undecodable => place.send_raw("{}").await,
+                Cause::NoClaimStore => {
+                    let claim = ClaimRef::new("acme", ClaimId::new(0, 0, 0)).unwrap();
+                    place.send_by_claim(&envelope("a large body"), claim).await;
+                }
+            }
+        }
+        place.configure("echo retry_after=1; exit 75", ONE_ATTEMPT);
+
+        let worker = Observed::start(&place).await;
+        worker.serves("/health", "nothing_acknowledged").await;
+        let all_dead = "ankusa_worker_dead_letters_total{queue=\"hooks\"} 10";
+        worker.serves("/metrics", all_dead).await;
+
+        let ran = worker.stop().await;
+        ran.says(&[logged]);
+        assert!(!ran.stderr.contains("breaker"), "{}", ran.stderr);
+    }
 }
 
 #[tokio::test]
