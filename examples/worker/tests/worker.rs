@@ -217,15 +217,27 @@ async fn a_large_body_is_fetched_from_a_claim_gateway_and_comes_back_later_where
 
     let place = Place::new().await;
     let hook = envelope("a large body");
+    let configure = |timeout_ms: u32| {
+        // A pause that `--until-empty` does not wait for.
+        let more = format!(
+            "handler.retry_pause_ms = 120000\nhandler.timeout_ms = {timeout_ms}\n\
+             claim_check = {{ url = \"http://{address}/\", token = \"${{CLAIMS:-of-the-gateway}}\" }}"
+        );
+        place.configure("cat > body", &more);
+    };
+
+    // A fetch is retried for a quarter of the timeout, so the retry that must happen has a long one.
+    place.send_by_claim(&hook, claim(0)).await;
+    configure(240_000);
+    let ran = place.run(&["--until-empty"]).await;
+    ran.says(&["1 received: 1 acked"]);
+    assert_eq!(place.read("body"), "a large body");
+    std::fs::remove_file(place.path("body")).unwrap();
+
     for index in 0..6 {
         place.send_by_claim(&hook, claim(index)).await;
     }
-    // A pause that `--until-empty` does not wait for.
-    let more = format!(
-        "handler.retry_pause_ms = 120000\nhandler.timeout_ms = 10000\n\
-         claim_check = {{ url = \"http://{address}/\", token = \"${{CLAIMS:-of-the-gateway}}\" }}"
-    );
-    place.configure("cat > body", &more);
+    configure(10_000);
     let ran = place.run(&["--json", "--until-empty"]).await;
     let lines = ran.json_lines();
     assert_eq!(lines.len(), ANSWERS.len(), "{}", ran.stderr);
