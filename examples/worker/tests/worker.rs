@@ -393,6 +393,11 @@ async fn what_cannot_be_written_stops_the_worker_and_stays_in_the_queue() {
             true => place.configure_print(),
             false => place.configure("echo >> handled", ""),
         }
+        // A stopping worker hides what it releases for two seconds if a receive is open, so such a
+        // receive must last longer. Fast ones could also empty the queue before the first write.
+        let slow = Fault::delay_before_storing(4 * SECOND).after(1).always();
+        place.server.fault(Operation::ReceiveMessage, slow);
+
         let child = place.command(arguments).stdout(stdout).spawn().unwrap();
         let ran = finish(child).await;
         assert_eq!(ran.status, 1, "{}", ran.stderr);
