@@ -276,7 +276,15 @@ impl fmt::Debug for Poller {
 #[expect(clippy::disallowed_methods, reason = "it compares the two clocks")]
 fn is_clock_real() -> bool {
     let (before, now) = (std::time::Instant::now(), Instant::now().into_std());
-    (before..=std::time::Instant::now()).contains(&now)
+    if !(before..=std::time::Instant::now()).contains(&now) {
+        return false;
+    }
+
+    // Real time may just be passing a paused clock, so the clock must also advance.
+    while std::time::Instant::now() == now {
+        std::hint::spin_loop();
+    }
+    Instant::now().into_std() > now
 }
 
 /// Repeats a request while all its messages are unusable, since the queue is not empty then.

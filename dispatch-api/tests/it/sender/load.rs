@@ -81,6 +81,8 @@ async fn under_overload_only_the_excess_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn many_groups_take_turns_in_nearly_full_batches_although_requests_fail() {
+    // A sender seeds its jitter from the thread's generator.
+    fastrand::seed(1);
     let queue = Queue::new(|request| if request % 50 == 0 { lost() } else { stored() });
     let sender = Sender::from(queue.sink(Ordering::PerKey));
     try_join_all((0..6_000).map(|it| sender.send(message(it, it % 100))))

@@ -28,6 +28,8 @@ async fn every_seed_stores_each_group_once_and_in_order() {
     let seeds = std::env::var("SENDER_SEEDS").map_or(sized(20, 100), |it| it.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
+        // A sender seeds its jitter from the thread's generator.
+        fastrand::seed(seed);
         run(Rng::with_seed(seed)).await;
     }
 }
