@@ -122,6 +122,8 @@
 //! | A rejected signature or rejected credentials | The request is not repeated. | The request is repeated if the clock was corrected or the credentials have changed. |
 //! | `AccessDenied` | It is a config error. | It is retried first if a [revoked session](#missing-or-rejected-credentials) may be the cause. |
 //! | The delay after throttling | The delay is random. | The delay is the server's `Retry-After`, or else a growing backoff with jitter. |
+//! | `UnexpectedReply` | The error contains the response's body. | The body is omitted. |
+//! | A retry that a consumer's circuit breaker holds | A retry never returns before its delay. | After a crash, it returns when its lease expires. |
 //! | Error codes | Codes are spelled as SQS sends them. | Equivalent codes have [one name](#errors). |
 //! | `InvalidSignature`, `IncompleteSignature` | They are transient. | They are config errors, like `SignatureDoesNotMatch` and `MissingAuthenticationToken`. |
 //! | A direct delivery to a FIFO queue | It is sent immediately. | It first waits for the earlier messages of its group. |

@@ -104,7 +104,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   many, because other consumers may be taking them.
 /// - An `Ack` closes the breaker. The held deliveries are then settled, as they also are at a
 ///   shutdown. Each retry delay is reduced by the time for which the delivery was held. Their next
-///   attempts count as first deliveries, so the breaker can open again.
+///   attempts count as first deliveries, so the breaker can open again. If the consumer crashes or
+///   is dropped, a held message returns when its lease expires, perhaps before its retry delay ends.
 /// - After [`breaker_limit`](ConsumerSettings::breaker_limit), they are settled too, and the
 ///   breaker is bypassed until the next `Ack`, so that bad messages reach the dead-letter queue.
 ///

@@ -224,8 +224,8 @@ pub struct AssumeRoleOptions {
 #[schemars(rename = "SqsHttpOptions")]
 pub struct HttpOptions {
     /// The proxy that every request goes through, such as
-    /// `http://proxy.internal:3128`. Default none; the environment's proxy settings
-    /// are not read.
+    /// `http://proxy.internal:3128`. Default: none. Only `SqsQueue::from_sdk_config` reads the
+    /// environment's proxy variables.
     pub proxy: Option<String>,
     /// The maximum number of idle connections per host. 0 to 1024. Default: 64 for a sink, and
     /// 1024 for a queue source.

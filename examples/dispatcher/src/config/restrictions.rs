@@ -9,9 +9,9 @@ use super::sinks::SinkDefinition;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawRestrictions {
-    /// URLs toward whose scheme, host and port an API-managed sink may use the host's own cloud
-    /// credentials. The cloud provider's hosts are always allowed, as are the endpoints of this
-    /// file's sinks of the same kind. Default: none.
+    /// Endpoints at which an API-managed sink may use the host's own cloud credentials. Only the
+    /// scheme, host and port are compared. The cloud provider's hosts are always allowed, as are
+    /// the endpoints of this file's sinks of the same kind. Default: none.
     allow_endpoints: Vec<String>,
     /// URLs that an API-managed HTTP sink may use as its `proxy` although their address is private.
     /// Default: none.
