@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::mem::ManuallyDrop;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use smallvec::SmallVec;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Contention>> = const { RefCell::new(None) };
+    // It is empty between polls. Without a destructor, it is also usable in those of others.
+    static CURRENT: ManuallyDrop<RefCell<Option<Contention>>> =
+        const { ManuallyDrop::new(RefCell::new(None)) };
 }
 
 /// Identifies the futures that are observed together, such as the sends of one sender.
@@ -37,14 +40,16 @@ impl Contention {
     /// Runs one poll of the future, and collects its reports.
     pub(crate) fn observe<T>(&mut self, observer: Observer, poll: impl FnOnce() -> T) -> T {
         (self.observer, self.is_blocked) = (observer, false);
-        let outer = CURRENT.replace(Some(std::mem::take(self)));
+        let outer = CURRENT.with(|it| it.replace(Some(std::mem::take(self))));
         let _restore = Restore { own: self, outer };
         poll()
     }
 
     /// Whether the future holds a resource whose demand has been raised.
     pub(crate) fn is_in_demand(&self) -> bool {
-        self.held.iter().any(Demand::is_raised)
+        self.held
+            .iter()
+            .any(|it| it.is_raised() && it.has_resource())
     }
 }
 
@@ -56,7 +61,9 @@ struct Restore<'a> {
 
 impl Drop for Restore<'_> {
     fn drop(&mut self) {
-        *self.own = CURRENT.replace(self.outer.take()).unwrap_or_default();
+        *self.own = CURRENT
+            .with(|it| it.replace(self.outer.take()))
+            .unwrap_or_default();
         with_current(|outer| outer.is_blocked |= self.own.is_blocked);
     }
 }
@@ -66,10 +73,14 @@ impl Demand {
     pub(crate) fn hold(&self) {
         with_current(|current| {
             let is_other = |it: &Self| !Arc::ptr_eq(&it.0, &self.0);
-            let exists = |it: &Self| Arc::strong_count(&it.0) > 1;
-            current.held.retain(|it| is_other(it) && exists(it));
+            current.held.retain(|it| is_other(it) && it.has_resource());
             current.held.push(self.clone());
         });
+    }
+
+    /// Returns `false` if only a holder's report of the resource is left.
+    fn has_resource(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
     }
 
     pub(crate) fn raise(&self) {
@@ -102,8 +113,5 @@ pub(crate) async fn contended<T>(wait: impl Future<Output = T>) -> T {
 }
 
 fn with_current<T>(visit: impl FnOnce(&mut Contention) -> T) -> Option<T> {
-    // A delivery can start in the destructor of another thread-local, after this one has ended.
-    CURRENT
-        .try_with(|it| it.borrow_mut().as_mut().map(visit))
-        .ok()?
+    CURRENT.with(|it| it.borrow_mut().as_mut().map(visit))
 }

@@ -29,7 +29,8 @@ impl TenantRoutes {
     ///
     /// [`DeliveryOptions`](super::DeliveryOptions) do not apply here; they need a
     /// [`Dispatcher`](crate::dispatch::Dispatcher). If the future is dropped, the outcomes of its
-    /// deliveries are unknown.
+    /// deliveries are unknown. If it is not polled for about 200 ms while another delivery or a
+    /// swap waits for it, it continues on a background task, without the caller's task-locals.
     ///
     /// # Errors
     ///

@@ -190,9 +190,14 @@ impl SinkCapacity {
             deferred = deferred.or_else(|| self.deferred.try_acquire().ok());
             if deferred.is_some() {
                 let lacks_bytes = result.as_ref().is_err_and(|it| QueueFull::Bytes.caused(it));
-                if lacks_bytes && started - *deferred_at.get_or_insert(started) >= MAX_OVERTAKING {
-                    starved = starved.or_else(|| self.starved.try_acquire().ok());
-                }
+                let waited = started - *deferred_at.get_or_insert(started);
+                // If the queue has not emptied within a timeout, other senders are filling it.
+                let reservation = MAX_OVERTAKING..MAX_OVERTAKING.saturating_add(self.timeout);
+                starved = match lacks_bytes && reservation.contains(&waited) {
+                    true => starved.or_else(|| self.starved.try_acquire().ok()),
+                    false => None,
+                };
+
                 let until = started + delay.min(time.deadline - started);
                 let _ = timeout_at(until, self.finished.notified()).await;
             } else {

@@ -39,6 +39,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Sends that fail within this time share their jitter, so that their retries share requests.
 const JITTER_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a drain waits for callers to take their results, because the process may exit next.
+const RESULT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The source id of the messages of a sender without routes.
 const DEFAULT_SOURCE: &str = "default";
 
@@ -88,7 +90,10 @@ struct Shared {
     tenants: Pool,
     watchdog: Arc<Watchdog>,
     jitter: Mutex<Option<Jitter>>,
+    /// The sends that have no result yet.
     in_flight: InFlight,
+    /// The futures that have not returned their result yet.
+    callers: InFlight,
     retried: RateLimitedLog,
 }
 
@@ -133,6 +138,7 @@ impl Sender {
             watchdog: Arc::default(),
             jitter: Mutex::default(),
             in_flight: InFlight::new(),
+            callers: InFlight::new(),
             retried: RateLimitedLog::new(),
         };
         Self {
@@ -174,7 +180,8 @@ impl Sender {
     ///
     /// An interceptor, or another sink that [may read task-locals](Sink::may_read_task_locals),
     /// runs in the caller's task for as long as possible. Its sends move to the background only if
-    /// they are not polled for about 200 ms while another send, a swap or a drain waits for them.
+    /// they are not polled for about 200 ms while another send, a swap or a drain waits for them,
+    /// or after a quarter of their timeout.
     pub fn send<M: Into<Outgoing>>(
         &self,
         message: M,
@@ -183,16 +190,28 @@ impl Sender {
         // Count the send before the future is polled, so that a drain also waits for a spawned send
         // whose task has not started.
         let running = shared.in_flight.enter();
-        async move { shared.send(message, timeout, running?).await }
+        let caller = shared.callers.try_enter();
+        async move {
+            let _caller = caller;
+            shared.send(message, timeout, running?).await
+        }
     }
 
     /// Waits until all earlier calls of [`send`](Self::send), on any clone, have their results or
     /// the deadline has passed. Later calls fail with `SinkClosed`. The sinks stay open.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let Shared {
-            in_flight, target, ..
+            in_flight,
+            callers,
+            target,
+            ..
         } = &*self.shared;
-        in_flight.drain_hurrying(deadline, || target.flush()).await
+        let report = in_flight.drain_hurrying(deadline, || target.flush()).await;
+
+        callers
+            .drain(deadline.min(Instant::now() + RESULT_TIMEOUT))
+            .await;
+        report
     }
 }
 

@@ -151,7 +151,10 @@ impl Watchdog {
             let mut stage = lock(&job.stage);
             job.advance(&mut stage, Poller::Caller, cx.waker());
             match *stage {
-                Stage::Running(_) => Poll::Pending,
+                Stage::Running(_) => {
+                    self.watch();
+                    Poll::Pending
+                }
                 Stage::Ended => Poll::Ready(lock(&result).take()),
             }
         })
@@ -174,7 +177,7 @@ impl Watchdog {
     }
 
     /// Records a poll, and returns whether the poller must poll the send's future.
-    fn record_poll(self: &Arc<Self>, number: u64, poller: Poller, waker: &Waker) -> bool {
+    fn record_poll(&self, number: u64, poller: Poller, waker: &Waker) -> bool {
         let handle = Handle::current();
         let mut state = lock(&self.state);
         let Some(send) = state.sends.get_mut(&number) else {
@@ -196,18 +199,27 @@ impl Watchdog {
         send.unpolled_since = None;
         let is_woken = std::mem::take(&mut send.is_woken);
 
-        let is_watched = find(&state.runtimes, handle.id()).is_some();
-        if !is_watched {
-            let (handle, ticked_at) = (handle.clone(), Instant::now());
-            state.runtimes.push(Runtime { handle, ticked_at });
+        // The previous waker and stand-in are dropped outside the lock.
+        drop(state);
+        is_woken
+    }
+
+    /// Starts the watcher of the current runtime, unless it has one.
+    fn watch(self: &Arc<Self>) {
+        let handle = Handle::current();
+        let mut state = lock(&self.state);
+        if find(&state.runtimes, handle.id()).is_some() {
+            return;
         }
+        state.runtimes.push(Runtime {
+            handle: handle.clone(),
+            ticked_at: Instant::now(),
+        });
+
         // A runtime that is shutting down drops a task at once, and that drop takes the lock.
         drop(state);
-        if !is_watched {
-            let (watchdog, runtime) = (Arc::clone(self), Some(handle.id()));
-            handle.spawn(Watcher { watchdog, runtime }.run());
-        }
-        is_woken
+        let (watchdog, runtime) = (Arc::clone(self), Some(handle.id()));
+        handle.spawn(Watcher { watchdog, runtime }.run());
     }
 }
 
@@ -331,6 +343,12 @@ impl Watched {
 
     fn is_in_demand(&self) -> bool {
         lock(&self.job.contention).is_in_demand()
+    }
+
+    /// Whether a stand-in did not suffice, because the send waits for another neglected one.
+    fn is_blocked_in_demand(&self) -> bool {
+        let contention = lock(&self.job.contention);
+        self.stand_in.is_some() && contention.is_blocked && contention.is_in_demand()
     }
 
     fn is_running_out_of_time(&self, now: Instant) -> bool {

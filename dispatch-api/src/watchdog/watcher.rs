@@ -70,6 +70,10 @@ impl Watcher {
         for send in state.sends.values_mut() {
             state.is_quiet &= send.waker.is_some();
             let runtime = running(&state.runtimes, send.runtime, now);
+            if runtime.is_none() && send.kind == Kind::Attempt {
+                continue;
+            }
+
             let is_overdue = match send.waker {
                 None => now - *send.unpolled_since.get_or_insert(now) >= TICK,
                 // An idle runtime wakes nothing, because it drives neither timers nor sockets.
@@ -77,7 +81,7 @@ impl Watcher {
             };
 
             if !is_overdue {
-                has_waiter = has_waiter || send.blocks_its_caller();
+                has_waiter = has_waiter || send.blocks_its_caller() || send.is_blocked_in_demand();
             } else if let Some(runtime) = runtime.filter(|_| !send.job.needs_caller()) {
                 send.start_stand_in(runtime);
             } else {
@@ -135,14 +139,18 @@ impl Watcher {
         let is_waiting = |it: &Watched| {
             it.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
         };
-        let takes_all = is_urgent || sends.values().any(is_waiting);
+        let takes_all = is_urgent
+            || sends
+                .values()
+                .any(|it| is_waiting(it) || it.is_blocked_in_demand());
         let is_taken = |it: &Watched| it.has_ignored(probed_at) && (takes_all || it.is_in_demand());
 
         let (now, mut stranded) = (Instant::now(), Vec::new());
         for send in sends.values_mut().filter(|it| is_taken(it)) {
             match running(runtimes, send.runtime, now) {
                 Some(runtime) => send.start_stand_in(runtime),
-                None if send.kind == Kind::Attempt => {}
+                // An eviction can duplicate a message, and a waiter outside has its own timeout.
+                None if !takes_all || send.kind == Kind::Attempt => {}
                 None => stranded.push(Arc::clone(&send.job)),
             }
         }

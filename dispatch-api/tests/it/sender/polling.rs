@@ -328,3 +328,38 @@ fn a_runtime_that_is_idle_or_has_ended_blocks_no_other() {
         }
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn spawned_callers_have_their_results_when_a_drain_returns() {
+    let sender = Sender::from(Queue::healthy().sink(Ordering::PerKey));
+    let tasks = Vec::from_iter((0..100).map(|it| tokio::spawn(sender.send(plain(it)))));
+    let drain = async move {
+        assert!(
+            sender
+                .drain(Instant::now() + 60 * SECOND)
+                .await
+                .is_complete()
+        );
+        assert!(tasks.iter().all(|task| task.is_finished()));
+    };
+    tokio::spawn(drain).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_does_not_wait_for_a_send_that_is_blocked_at_another_sink() {
+    let sink = |name| named(name, Scripted::new(|_| (ROUND_TRIP, stored())));
+    let shared = sink("shared");
+    let routes = table([shared.clone()]).with_tenant("globex", [sink("own"), shared.clone()]);
+    let routes = Arc::new(TenantRoutes::new(routes));
+    let sender = Sender::for_routes(Arc::clone(&routes), "github");
+
+    let messages = (0..8).map(plain).chain([plain(8).tenant("globex")]);
+    let mut unpolled = try_join_all(messages.map(|it| sender.send(it)));
+    assert!((&mut unpolled).now_or_never().is_none());
+    let report = routes
+        .swap(table([shared]), Instant::now() + 2 * SECOND)
+        .await;
+
+    assert_eq!((report.total().answered, report.total().unanswered), (1, 0));
+    unpolled.await.unwrap();
+}
