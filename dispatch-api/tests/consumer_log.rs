@@ -1,9 +1,11 @@
-//! The log output of a consumer.
+//! The log output of consumers, options and filters.
 //!
 //! This is a separate binary because `tracing` caches the enabled call sites per process, and
 //! subscribers that are installed and removed beside other tests race with that cache.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
+#[path = "consumer_log/filters.rs"]
+mod filters;
 #[allow(dead_code, reason = "shared with the other tests of the consumer")]
 #[path = "it/consumer/support.rs"]
 mod support;

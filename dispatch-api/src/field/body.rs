@@ -7,7 +7,8 @@ use std::io::Read as _;
 use flate2::bufread::GzDecoder;
 use futures_util::{FutureExt as _, stream};
 
-use super::{FieldValue, json, media_type, path};
+use super::json::{self, Decode};
+use super::{FieldValue, media_type, path};
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The limit on concatenated gzip streams. Each costs a new decoder, even if it is empty.
@@ -72,14 +73,24 @@ pub(super) struct Body<'a> {
 impl Body<'_> {
     /// Returns one value for each path, in the same order.
     pub(super) fn read(&self, paths: &[String]) -> Vec<FieldValue<'static>> {
-        self.try_read(paths)
+        self.try_read(paths, json::decode)
             .unwrap_or_else(|error| vec![FieldValue::Unreadable(error); paths.len()])
     }
 
-    fn try_read(&self, paths: &[String]) -> Result<Vec<FieldValue<'static>>, BodyError> {
+    /// Names the type at a path whose value is [`FieldValue::Other`].
+    pub(super) fn type_of_other(&self, path: &str) -> Option<String> {
+        let names = self.try_read(&[path.to_owned()], json::type_of_other);
+        names.ok()?.pop()?.into_key()
+    }
+
+    fn try_read(
+        &self,
+        paths: &[String],
+        decode: Decode,
+    ) -> Result<Vec<FieldValue<'static>>, BodyError> {
         let bytes = inflate(self.bytes, self.inflate_limit)?;
         if let Some(parts) = self.content_type.and_then(|it| text_parts(it, &bytes)) {
-            return Ok(read_form(parts, paths));
+            return Ok(read_form(parts, paths, decode));
         }
 
         let text = std::str::from_utf8(&bytes).map_err(|_| BodyError::Malformed)?;
@@ -92,9 +103,10 @@ impl Body<'_> {
             Ok(read_form(
                 form_urlencoded::parse(text.trim_end().as_bytes()),
                 paths,
+                decode,
             ))
         } else {
-            json::read(text, paths).ok_or(BodyError::Malformed)
+            json::read(text, paths, decode).ok_or(BodyError::Malformed)
         }
     }
 }
@@ -140,6 +152,7 @@ fn text_parts(content_type: &str, body: &[u8]) -> Option<Vec<FormField<'static>>
 fn read_form<'a>(
     fields: impl IntoIterator<Item = FormField<'a>>,
     paths: &[String],
+    decode: Decode,
 ) -> Vec<FieldValue<'static>> {
     let names: Vec<_> = paths.iter().map(|path| form_name(path)).collect();
     let mut values = vec![FieldValue::Missing; paths.len()];
@@ -156,7 +169,7 @@ fn read_form<'a>(
     }
 
     if let Some(payload) = payload {
-        let nested = json::read(&payload, paths)
+        let nested = json::read(&payload, paths, decode)
             .unwrap_or_else(|| vec![FieldValue::Unreadable(BodyError::Malformed); paths.len()]);
         for (value, nested) in values.iter_mut().zip(nested) {
             if *value == FieldValue::Missing {

@@ -12,8 +12,15 @@ use serde_json::value::RawValue;
 use super::FieldValue;
 use super::path::{self, Segments};
 
+/// Turns the JSON text at a path into a value.
+pub(super) type Decode = fn(&str) -> FieldValue<'static>;
+
 /// Returns one value for each path, or `None` if `json` is not valid JSON.
-pub(super) fn read(json: &str, paths: &[String]) -> Option<Vec<FieldValue<'static>>> {
+pub(super) fn read(
+    json: &str,
+    paths: &[String],
+    decode: Decode,
+) -> Option<Vec<FieldValue<'static>>> {
     let paths: Vec<_> = paths
         .iter()
         .map(|path| path::interpretations(path))
@@ -170,7 +177,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-fn decode(json: &str) -> FieldValue<'static> {
+pub(super) fn decode(json: &str) -> FieldValue<'static> {
     match json {
         "null" => FieldValue::Missing,
         "true" => FieldValue::Boolean(true),
@@ -186,6 +193,17 @@ fn decode(json: &str) -> FieldValue<'static> {
             FieldValue::Text(text.into_owned().into())
         }),
     }
+}
+
+/// The name of the type of a value that [`decode`] reads as [`FieldValue::Other`].
+pub(super) fn type_of_other(json: &str) -> FieldValue<'static> {
+    let name = match json.chars().next() {
+        Some('[') => "array",
+        Some('{') => "object",
+        Some('"') => "invalid string",
+        _ => "non-integer number",
+    };
+    FieldValue::Text(name.into())
 }
 
 /// The content of a JSON string. `None` for other values, and for an unpaired surrogate.

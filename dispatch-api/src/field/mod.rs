@@ -253,6 +253,11 @@ impl<'a> Fields<'a> {
         self.get(field).into_key()
     }
 
+    /// Names the type at a path whose value is [`FieldValue::Other`]. Scans the body again.
+    pub(crate) fn type_of_other(&self, path: &str) -> Option<String> {
+        self.body.type_of_other(path)
+    }
+
     pub(crate) fn content_type(&self) -> Option<&str> {
         self.body.content_type
     }

@@ -56,13 +56,24 @@ pub(super) enum Predicate {
 }
 
 impl Expression {
-    pub(super) fn evaluate<'a>(&self, read: &dyn Fn(&Subject) -> FieldValue<'a>) -> Verdict {
-        let evaluate = |operand: &Self| operand.evaluate(read);
+    /// Calls `lacks_text` for each comparison that it reaches whose subject has no text.
+    pub(super) fn evaluate<'a>(
+        &self,
+        read: &dyn Fn(&Subject) -> FieldValue<'a>,
+        lacks_text: &dyn Fn(&Subject),
+    ) -> Verdict {
+        let evaluate = |operand: &Self| operand.evaluate(read, lacks_text);
         match self {
             Self::All(operands) => combine(operands.iter().map(evaluate), Verdict::NoMatch),
             Self::Any(operands) => combine(operands.iter().map(evaluate), Verdict::Match),
             Self::Not(operand) => evaluate(operand).negated(),
-            Self::Condition(subject, predicate) => predicate.evaluate(subject, &read(subject)),
+            Self::Condition(subject, predicate) => {
+                let value = read(subject);
+                if value.as_text().is_none() && *predicate != Predicate::Exists {
+                    lacks_text(subject);
+                }
+                predicate.evaluate(subject, &value)
+            }
         }
     }
 }

@@ -43,6 +43,9 @@ use crate::plugin::options::Problems;
 /// `not_in` and `exists = false`. `content_type` compares case-insensitively, both with and
 /// without its parameters.
 ///
+/// An array, an object or a non-integer number satisfies only `neq`, `not_in` and `exists = true`.
+/// Routing logs a warning when a filter compares such a value.
+///
 /// The limits are 32 conditions, 4 levels of `all`, `any` and `not`, 64 values per list and
 /// 256 bytes per value.
 #[derive(Clone, PartialEq, Eq)]
@@ -88,12 +91,32 @@ impl Filter {
         tenant: Option<&str>,
         event_type: &FieldValue<'_>,
     ) -> Verdict {
-        self.0.expression.evaluate(&|subject| match subject {
+        self.evaluate_with(fields, tenant, event_type, &[], &|_| {})
+    }
+
+    /// Like [`Filter::evaluate`], and calls `lacks_text` for each compared field that has no text.
+    /// `event_type_fields` are those in which the event type was looked for.
+    pub(crate) fn evaluate_with(
+        &self,
+        fields: &Fields<'_>,
+        tenant: Option<&str>,
+        event_type: &FieldValue<'_>,
+        event_type_fields: &[Field],
+        lacks_text: &dyn Fn(&Field),
+    ) -> Verdict {
+        let read = |subject: &Subject| match subject {
             Subject::EventType => event_type.borrowed(),
             Subject::Tenant => tenant.or(Some("default")).into(),
             Subject::ContentType => fields.content_type().into(),
             Subject::Field(field) => fields.get(field),
-        })
+        };
+        let report = |subject: &Subject| match subject {
+            Subject::Field(field) => lacks_text(field),
+            Subject::EventType => event_type_fields.iter().for_each(lacks_text),
+            Subject::Tenant | Subject::ContentType => {}
+        };
+
+        self.0.expression.evaluate(&read, &report)
     }
 }
 

@@ -10,6 +10,7 @@ mod direct;
 pub(crate) mod force;
 pub(crate) mod from_table;
 mod history;
+mod incomparable;
 mod lifetime;
 mod options;
 mod outline;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::history::{RouteId, find};
 use super::snapshot::{Route, RouteSnapshot, UNROUTED};
-use super::{NamedSink, no_route, telemetry};
+use super::{NamedSink, incomparable, no_route, telemetry};
 use crate::envelope::Envelope;
 use crate::error::SinkError;
 use crate::field::{Field, FieldValue, Fields};
@@ -33,16 +33,15 @@ pub struct Routed {
 }
 
 impl Routed {
-    /// Divides sinks by their filters. `event_type` lists the fields that may hold the hook's event
-    /// type.
+    /// Divides sinks by their filters. `event_type_fields` may hold the hook's event type.
     #[doc(hidden)]
     pub fn by_filters<'a>(
         hook: &Envelope,
         fields: &Fields<'_>,
-        event_type: &[Field],
+        event_type_fields: &[Field],
         sinks: impl IntoIterator<Item = (&'a Arc<str>, Option<&'a Filter>)>,
     ) -> Self {
-        let event_type = first_value(fields, event_type);
+        let event_type = first_value(fields, event_type_fields);
         let mut routed = Self {
             event_type: event_type
                 .as_text()
@@ -53,9 +52,12 @@ impl Routed {
             (None, Some(own)) => FieldValue::Text(own.into()),
             _ => event_type,
         };
+
+        let tenant = hook.tenant_id();
+        let check = |field: &Field| incomparable::check(hook, fields, field);
         for (sink, filter) in sinks {
             let verdict = filter.map_or(Verdict::Match, |filter| {
-                filter.evaluate(fields, hook.tenant_id(), &event_type)
+                filter.evaluate_with(fields, tenant, &event_type, event_type_fields, &check)
             });
             if matches!(verdict, Verdict::Undecided) {
                 routed.undecided.push(Arc::clone(sink));
