@@ -17,13 +17,14 @@ use host_common::terminal::{
 use host_common::traces;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use crate::config::{self, Config, SourceConfig};
 use crate::health::Health;
 use crate::output::Output;
 use crate::processes::Processes;
 use crate::shutdown::Shutdown;
-use crate::{queue, telemetry};
+use crate::{file_limit, queue, telemetry};
 
 /// The least time that a shutdown allows for handling the messages of an open receive.
 const MIN_HANDLING_TIME: Duration = Duration::from_secs(10);
@@ -111,14 +112,12 @@ fn drain_time(source: &SourceConfig) -> Duration {
 }
 
 async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
+    file_limit::raise();
     let signals = Signals::listen().context("cannot listen for signals")?;
 
     let health = Health::default();
     let sources = config.sources.iter();
-    let states: Vec<_> = sources
-        .clone()
-        .map(|it| health.add(&it.queue.name))
-        .collect();
+    let states: Vec<_> = sources.clone().map(|it| health.add(&it.name)).collect();
     if let Some(address) = args.metrics_addr.or(config.metrics_addr) {
         telemetry::serve(address, health).await?;
     }
@@ -144,7 +143,8 @@ async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
         }
         let stop = Stop::new();
         stops.push(stop.clone());
-        queues.spawn(queue::consume(source, shared.clone(), health, stop));
+        let span = queue::span(&source);
+        queues.spawn(queue::consume(source, shared.clone(), health, stop).instrument(span));
     }
 
     let mut background = JoinSet::new();

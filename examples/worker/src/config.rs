@@ -20,6 +20,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::claims::ClaimGateway;
+use crate::names::{self, Names};
 use crate::{environment, program};
 
 type Table = Map<String, Value>;
@@ -122,6 +123,8 @@ struct RawClaimCheck {
 
 /// A queue to consume.
 pub(crate) struct SourceConfig {
+    /// Identifies the source in metrics, `/health`, logs and JSON lines.
+    pub(crate) name: String,
     pub(crate) queue: BuiltSource,
     pub(crate) format: Format,
     /// How many deliveries are handled at once, for how long, and the pauses of retries.
@@ -211,17 +214,27 @@ impl Config {
         };
 
         let mut sources = Vec::with_capacity(tables.len());
+        let mut candidates = Vec::new();
         let mut rejected = Vec::new();
         for (path, table) in tables {
             let mut found = Problems::new();
             let source = read_source(table, handler.as_ref(), registry, services, &mut found);
             problems.add_all_under(&path, found);
-            if let Some(SourceConfig { queue, .. }) = &source
-                && let Err(error) = queue.source.check_plan(&queue.plan)
-            {
+            let Some(source) = source else { continue };
+
+            let queue = &source.queue;
+            candidates.push(Names {
+                table: path.strip_prefix("sources.").unwrap_or(&path).to_owned(),
+                queue: queue.name.clone(),
+            });
+            if let Err(error) = queue.source.check_plan(&queue.plan) {
                 rejected.push((path, error));
             }
-            sources.extend(source);
+            sources.push(source);
+        }
+
+        for (source, name) in sources.iter_mut().zip(names::distinct(&candidates)) {
+            source.name = name;
         }
 
         // The worker runs as long as it can consume any of its queues.
@@ -317,6 +330,7 @@ fn read_source(
     settings.breaker_limit = millis(handler.breaker_limit_ms, settings.breaker_limit);
 
     Some(SourceConfig {
+        name: queue.name.clone(),
         queue,
         format: own.format.unwrap_or_default(),
         settings,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
+use std::time::UNIX_EPOCH;
 
 use dispatch_api::consume::Received;
 
@@ -29,6 +30,7 @@ pub(crate) const VARIABLES: &[&str] = &[
     "DISPATCH_TRACESTATE",
     "DISPATCH_GROUP",
     "DISPATCH_MESSAGE_ID",
+    "DISPATCH_SENT_AT",
     "DISPATCH_REDELIVERY_COUNT",
     "DISPATCH_HEADER_*",
     "DISPATCH_ATTRIBUTE_*",
@@ -72,6 +74,10 @@ impl Environment {
     pub(crate) fn new(received: &Received, hook: &Metadata<'_>, body_bytes: usize) -> Self {
         let mut environment = Self::default();
         let received_at = hook.received_at.map(|at| at.to_string());
+        let sent_at = received
+            .sent_at()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok())
+            .map(|at| at.as_millis().to_string());
         let count = received.redelivery_count().map(|count| count.to_string());
         for (name, value) in [
             ("ID", hook.id.as_deref()),
@@ -90,6 +96,7 @@ impl Environment {
             ("TRACESTATE", hook.tracestate.as_deref()),
             ("GROUP", received.group()),
             ("MESSAGE_ID", Some(received.id())),
+            ("SENT_AT", sent_at.as_deref()),
             ("REDELIVERY_COUNT", count.as_deref()),
         ] {
             if let Some(value) = value {

@@ -7,6 +7,7 @@ use dispatch_api::claim::ClaimCheck;
 use dispatch_api::consume::{Consumer, Stop};
 use host_common::terminal::{self, tell};
 use tokio::time::sleep;
+use tracing::Span;
 
 use crate::command::Runner;
 use crate::config::SourceConfig;
@@ -30,6 +31,14 @@ pub(crate) struct Shared {
     pub(crate) shutdown: Shutdown,
 }
 
+/// Adds the source's name to its log lines, if the queue's name in them does not identify it.
+pub(crate) fn span(source: &SourceConfig) -> Span {
+    match source.name == source.queue.name {
+        true => Span::none(),
+        false => tracing::error_span!("worker", queue = source.name),
+    }
+}
+
 /// Consumes a queue until it is stopped or nothing is left, as its settings say, and reports the
 /// summary. Returns whether it could be consumed.
 pub(crate) async fn consume(
@@ -38,6 +47,7 @@ pub(crate) async fn consume(
     health: QueueHealth,
     stop: Stop,
 ) -> bool {
+    let name = source.name.clone();
     let (queue, mut settings) = (source.queue.clone(), source.settings.clone());
     let (until_empty, retry_delay) = (settings.until_empty, settings.max_pause);
     // The engine would release the message while the command is still being ended.
@@ -81,7 +91,7 @@ pub(crate) async fn consume(
             .await
         {
             Ok(report) => break report,
-            Err(error) => terminal::error(&cannot_consume(&queue.name, &error)),
+            Err(error) => terminal::error(&cannot_consume(&name, &error)),
         }
 
         health.set(QueueState::Rejected);

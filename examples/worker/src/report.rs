@@ -98,7 +98,7 @@ impl Reporter {
         stop: Stop,
         patience: Duration,
     ) -> Self {
-        let queue = &source.queue.name;
+        let queue = &source.name;
         // An alert sees the first increase only if the series existed before it.
         let dead_letters = counter!("ankusa_worker_dead_letters_total", "queue" => queue.clone());
         dead_letters.increment(0);

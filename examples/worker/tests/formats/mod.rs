@@ -28,6 +28,7 @@ async fn a_raw_message_reaches_the_command_unchanged_with_only_its_own_variables
         .send_request(json!({"MessageBody": body, "MessageAttributes": attributes}))
         .await;
     let message_id = format!("DISPATCH_MESSAGE_ID={}", place.stored()[0].message_id);
+    let sent_at = place.stored()[0].system_attributes["SentTimestamp"].clone();
     place.configure("cat > body; env | grep ^DISPATCH_ | sort > variables", RAW);
     let mut worker = place.command(&["--until-empty"]);
     for name in [
@@ -48,6 +49,7 @@ async fn a_raw_message_reaches_the_command_unchanged_with_only_its_own_variables
         "DISPATCH_IDENTITY=inherited",
         &message_id,
         "DISPATCH_REDELIVERY_COUNT=1",
+        &format!("DISPATCH_SENT_AT={sent_at}"),
         "DISPATCH_SIZE=18",
         "DISPATCH_TRUSTED=false",
     ];

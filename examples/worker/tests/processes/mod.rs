@@ -258,3 +258,23 @@ async fn a_script_that_cannot_run_fails_the_check_and_the_start() {
     }
     assert_eq!(place.stored()[0].visibility, Visibility::Visible);
 }
+
+#[tokio::test]
+async fn a_low_soft_limit_of_open_files_costs_no_attempts() {
+    const COMMANDS: usize = 32;
+    let place = Place::new().await;
+    for _ in 0..COMMANDS {
+        place.send(&envelope("a hook")).await;
+    }
+    // All run at once, and the worker has a pipe open for each.
+    let script =
+        format!("echo >> begun; until [ $(wc -l < begun) -ge {COMMANDS} ]; do sleep 1; done");
+    place.configure(&script, &format!("source.concurrency = {COMMANDS}"));
+
+    let limited = format!("ulimit -Sn {COMMANDS} && exec \"$0\" --until-empty");
+    let mut shell = place.isolated("sh");
+    shell.args(["-c", &limited, env!("CARGO_BIN_EXE_worker")]);
+
+    let ran = finish(shell.spawn().unwrap()).await;
+    ran.says(&["32 received: 32 acked"]);
+}

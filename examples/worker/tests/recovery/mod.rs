@@ -98,3 +98,26 @@ async fn a_queue_that_is_denied_at_first_is_tried_again_while_another_is_consume
     assert_eq!(ran.status, 0);
     ran.says(&["cannot consume hooks: config: AccessDenied: grant sqs:SetQueueAttributes"]);
 }
+
+#[tokio::test]
+async fn queues_with_one_name_are_reported_under_the_names_of_their_sources() {
+    let (own, vendor) = (Place::new().await, Place::new().await);
+    own.send(&envelope("a hook")).await;
+    delete_hooks(&vendor).await;
+    let sources = own.source("sources.own", "hooks") + &vendor.source("sources.vendor", "hooks");
+    own.write(&(sources + "handler = { kind = 'command', command = ['sh', '-c', 'exit 100'] }"));
+
+    let worker = Observed::start_with(&own, &["--json"]).await;
+    for line in [
+        r#"ankusa_worker_queue_healthy{queue="own"} 1"#,
+        r#"ankusa_worker_queue_healthy{queue="vendor"} 0"#,
+        r#"ankusa_worker_deliveries_total{queue="own",outcome="drop",reason=""} 1"#,
+    ] {
+        worker.serves("/metrics", line).await;
+    }
+    worker.serves("/health", r#""queues":["vendor"]"#).await;
+
+    let ran = worker.stop().await;
+    assert_eq!(ran.json_lines()[0]["queue"], "own");
+    ran.says(&["own: 1 received", r#"worker{queue="own"}:consumer"#]);
+}

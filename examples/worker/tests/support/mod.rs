@@ -171,7 +171,12 @@ impl Place {
 
     /// The worker without arguments, and without the caller's environment.
     pub(crate) fn bare_command(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_worker"));
+        self.isolated(env!("CARGO_BIN_EXE_worker"))
+    }
+
+    /// A program that runs in this place's folder, without the caller's environment.
+    pub(crate) fn isolated(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
         command
             .current_dir(self.folder.path())
             .env_clear()
@@ -221,9 +226,13 @@ pub(crate) struct Observed {
 
 impl Observed {
     pub(crate) async fn start(place: &Place) -> Self {
+        Self::start_with(place, &[]).await
+    }
+
+    pub(crate) async fn start_with(place: &Place, arguments: &[&str]) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         Self {
-            child: place.start(&["--metrics-addr", &address]),
+            child: place.start(&[&["--metrics-addr", &address], arguments].concat()),
             url: format!("http://{address}"),
         }
     }
