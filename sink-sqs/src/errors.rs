@@ -73,7 +73,7 @@ impl ReplyContext<'_> {
         // Use the first known code, because some emulators send only `Sender` in one of the places.
         let mut meaning = classify(codes.iter().copied(), reply.status);
         let message = document.message.as_deref();
-        if meaning.code == "InvalidSignature" && is_of_another_time(message) {
+        if meaning.code == "InvalidSignature" && is_clock_skew_message(message) {
             // The keys are correct, so a retry may succeed.
             meaning = classify(["RequestExpired"], reply.status);
         }
@@ -201,13 +201,13 @@ impl ReplyContext<'_> {
     fn is_safe_to_quote(&self, text: &str) -> bool {
         const PIECE: usize = 16;
         /// Shorter secrets, such as an emulator's `test`, would match by chance.
-        const LEAST_SECRET: usize = 6;
+        const MIN_SECRET_BYTES: usize = 6;
 
         let mut secrets = self
             .exchange
             .credentials
             .secrets()
-            .filter(|secret| secret.len() >= LEAST_SECRET);
+            .filter(|secret| secret.len() >= MIN_SECRET_BYTES);
         if secrets.any(|secret| text.contains(secret)) {
             return false;
         }
@@ -302,7 +302,7 @@ fn codes<'a>(reply: &'a HttpReply, document: &'a ErrorDocument) -> Vec<&'a str> 
 }
 
 /// Whether the error message says that the signature's time was rejected.
-fn is_of_another_time(message: Option<&str>) -> bool {
+fn is_clock_skew_message(message: Option<&str>) -> bool {
     message.is_some_and(|text| {
         text.starts_with("Signature expired") || text.starts_with("Signature not yet current")
     })

@@ -262,7 +262,7 @@ impl<H: Handler> Driver<H> {
             self.outage.not_before = self.outage.not_before.max(earliest);
             let seems_empty = self.settings.until_empty
                 && self.deliveries.are_finished()
-                && self.deliveries.tally.were_all_due(began);
+                && self.deliveries.tally.were_redeliveries_due_at(began);
             self.empty_responses += usize::from(seems_empty);
         } else {
             self.empty_responses = 0;

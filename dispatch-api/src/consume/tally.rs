@@ -31,7 +31,7 @@ impl Tally {
 
     /// Whether every awaited redelivery was already due when a receive started at `began`. If not,
     /// an empty response does not show an empty queue: a message may still have been hidden.
-    pub(super) fn were_all_due(&self, began: Instant) -> bool {
+    pub(super) fn were_redeliveries_due_at(&self, began: Instant) -> bool {
         began >= self.all_due_at
     }
 

@@ -176,7 +176,7 @@ impl MessageReceiver {
     async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let (max, wait) = (max.min(self.max), whole_seconds(wait));
         let queue = &self.queue;
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let attempt = self.attempt_ids.as_ref().map(|ids| ids.next(max));
         let request = ReceiveMessage::new(
             &queue.url,
@@ -186,7 +186,7 @@ impl MessageReceiver {
             queue.visibility_timeout.as_secs(),
         );
 
-        let deadline = asked + wait + RECEIVE_MARGIN;
+        let deadline = requested_at + wait + RECEIVE_MARGIN;
         let reply: Result<ReceiveReply, _> = queue
             .receiving
             .call(RECEIVE_MESSAGE, &queue.url, &request, deadline)
@@ -212,7 +212,11 @@ impl MessageReceiver {
             let id = message.message_id.clone().unwrap_or_default();
             match VerifiedMessage::new(message) {
                 Ok(message) => {
-                    deliveries.push(Box::new(self.delivery(message, asked, batch.clone())));
+                    deliveries.push(Box::new(self.delivery(
+                        message,
+                        requested_at,
+                        batch.clone(),
+                    )));
                 }
                 // Leave a corrupt message unsettled. It reappears after its visibility timeout, and
                 // a redrive policy eventually dead-letters it.
@@ -230,14 +234,14 @@ impl MessageReceiver {
     fn delivery(
         &self,
         message: VerifiedMessage,
-        asked: Instant,
+        requested_at: Instant,
         batch: Option<Arc<FifoBatch>>,
     ) -> SqsDelivery {
         let receipt_handle: Arc<str> = message.receipt_handle.into();
         let timeout = self
             .settling
             .visibility
-            .start(Arc::clone(&receipt_handle), asked);
+            .start(Arc::clone(&receipt_handle), requested_at);
 
         let limit = self.queue.attempt_limit;
         let is_last = message

@@ -33,7 +33,7 @@ const END_MARGIN: Duration = Duration::from_secs(10);
 const MAX_CALLS: usize = 16;
 
 /// The minimum delay between two attempts to extend the same timeout.
-const LEAST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_EXTENSION_DELAY: Duration = Duration::from_millis(50);
 
 /// Abstracts `ChangeMessageVisibilityBatch`, so that tests can script its results.
 pub(super) trait ChangeVisibility: Send + Sync + 'static {
@@ -66,7 +66,7 @@ struct Shared<C> {
 struct State {
     messages: BTreeMap<u64, ExtendedMessage>,
     /// The key most recently assigned in `messages`.
-    latest: u64,
+    last_number: u64,
     /// The next scheduled wakeup of each runtime's task, or `None` until the task first runs.
     tasks: HashMap<runtime::Id, Option<Instant>>,
 }
@@ -105,20 +105,24 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
         }
     }
 
-    /// Starts extending the timeout of a newly received message. `asked` is the start time of the
-    /// receive request.
+    /// Starts extending the timeout of a newly received message. `requested_at` is the start time
+    /// of the receive request.
     ///
     /// Must be called within a Tokio runtime.
-    pub(super) fn start(&self, receipt_handle: Arc<str>, asked: Instant) -> VisibilityTimeout {
+    pub(super) fn start(
+        &self,
+        receipt_handle: Arc<str>,
+        requested_at: Instant,
+    ) -> VisibilityTimeout {
         let now = Instant::now();
         let until = now + self.shared.timeout;
         let due = half_way(now, until);
-        let latest = asked + MAX_HIDDEN - END_MARGIN;
+        let latest = requested_at + MAX_HIDDEN - END_MARGIN;
         let (extender, lease) = LeaseExtender::new(Some(until));
 
         let mut state = self.shared.state();
-        state.latest += 1;
-        let number = state.latest;
+        state.last_number += 1;
+        let number = state.last_number;
         let message = ExtendedMessage {
             receipt_handle,
             lease: Arc::new(extender),
@@ -342,7 +346,7 @@ fn take_due<C>(
         }
         // Avoid a busy loop, since `next` is not in the future. The end of a call wakes the task,
         // which then handles any messages that exceeded the capacity.
-        next = next.max(now + LEAST_PAUSE);
+        next = next.max(now + MIN_EXTENSION_DELAY);
     }
 
     state.tasks.insert(runtime, Some(next));
@@ -397,8 +401,8 @@ async fn extend<C: ChangeVisibility>(shared: &Shared<C>, call: ExtendCall) {
     let mut first = None;
     {
         let mut state = shared.state();
-        let asked = call.leases.iter().zip(&call.request);
-        for (((number, lease), (_, seconds)), answer) in asked.zip(&answers) {
+        let entries = call.leases.iter().zip(&call.request);
+        for (((number, lease), (_, seconds)), answer) in entries.zip(&answers) {
             // A settlement may have removed the message. It waits for this call and then reads the
             // lease, so the lease must still be updated.
             let message = state.messages.get_mut(number);
@@ -422,7 +426,8 @@ async fn extend<C: ChangeVisibility>(shared: &Shared<C>, call: ExtendCall) {
                     first.get_or_insert_with(|| error.clone());
                     if let Some(message) = message {
                         message.call = None;
-                        message.due = Some(half_way(now, message.until).max(now + LEAST_PAUSE));
+                        message.due =
+                            Some(half_way(now, message.until).max(now + MIN_EXTENSION_DELAY));
                     }
                 }
             }

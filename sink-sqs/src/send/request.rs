@@ -60,7 +60,7 @@ impl QueueSender {
             };
             let (sink, mut answers) = (&message.sink, [read_reply(&context, message)]);
             sink.access
-                .review(&exchange, sink.client.principal(), &mut answers);
+                .retry_if_revoked(&exchange, sink.client.principal(), &mut answers);
             let [answer] = answers;
             answer
         });
@@ -119,7 +119,7 @@ impl QueueSender {
                 };
                 let (mut answers, unknown) = read_batch_reply(&context, messages);
                 sink.access
-                    .review(&exchange, sink.client.principal(), &mut answers);
+                    .retry_if_revoked(&exchange, sink.client.principal(), &mut answers);
                 if unknown > 0 {
                     let request_id = exchange.reply.request_id();
                     self.telemetry.unknown_entries(unknown, request_id);

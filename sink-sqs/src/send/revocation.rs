@@ -33,7 +33,12 @@ pub(crate) struct Access {
 impl Access {
     /// Records a response. If its session may have been revoked, replaces each `AccessDenied` error
     /// in `answers` with one that requests a retry after `DENIAL_INTERVAL`.
-    pub(crate) fn review(&self, exchange: &Exchange, identity: &Identity, answers: &mut [Answer]) {
+    pub(crate) fn retry_if_revoked(
+        &self,
+        exchange: &Exchange,
+        identity: &Identity,
+        answers: &mut [Answer],
+    ) {
         if exchange.reply.status == 200 {
             return self.is_granted.store(true, Relaxed);
         }
@@ -41,7 +46,7 @@ impl Access {
         for answer in answers {
             if let Err(error) = answer
                 && error.code() == "AccessDenied"
-                && self.may_be_revoked(exchange, identity)
+                && self.record_denial(exchange, identity)
             {
                 let text = format!(
                     "the session may have been revoked, so a later one will be tried; otherwise {}",
@@ -59,7 +64,7 @@ impl Access {
     }
 
     /// Records a denial, and returns whether a suspected revocation could cover its session.
-    fn may_be_revoked(&self, exchange: &Exchange, identity: &Identity) -> bool {
+    fn record_denial(&self, exchange: &Exchange, identity: &Identity) -> bool {
         let Exchange { reply, credentials } = exchange;
         if !credentials.is_temporary() {
             return false;

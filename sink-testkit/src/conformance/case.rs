@@ -55,7 +55,7 @@ impl Case {
     }
 
     /// Sets the faults that the case injects, and the operation whose requests they affect.
-    pub(super) const fn plays(
+    pub(super) const fn needs_faults(
         mut self,
         operation: Operation,
         faults: &'static [FaultKind],

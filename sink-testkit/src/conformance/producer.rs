@@ -207,7 +207,7 @@ impl<'c> Producer<'c> {
     // Contexts.
 
     /// Returns a producer for each call context, with this producer's options and destination.
-    pub(super) fn contexts(&self) -> Checked<[Self; 4]> {
+    pub(super) fn per_call_context(&self) -> Checked<[Self; 4]> {
         let mut options = self.built_from.clone();
         if !self.context.profile.carries_own_bodies {
             options["inline_max_bytes"] = INLINE_MAX.into();
@@ -235,7 +235,7 @@ impl<'c> Producer<'c> {
 
     /// Checks a rule in each call context in turn.
     pub(super) async fn in_each_context(&self, rule: impl AsyncFn(&Self) -> Checked) -> Checked {
-        for producer in self.contexts()? {
+        for producer in self.per_call_context()? {
             producer.named(rule(&producer).await)?;
         }
         Ok(())
@@ -347,13 +347,13 @@ impl<'c> Producer<'c> {
     // Faults.
 
     /// Injects a fault into the next request.
-    pub(super) fn play(&self, fault: Fault) -> Checked {
+    pub(super) fn inject(&self, fault: Fault) -> Checked {
         let rule = Rule::new(Operation::Send, fault);
         self.context.add_fault(&self.destination, rule)
     }
 
     /// Injects a fault into every request from now on.
-    pub(super) fn play_always(&self, fault: Fault) -> Checked {
+    pub(super) fn inject_always(&self, fault: Fault) -> Checked {
         let rule = Rule::new(Operation::Send, fault).always();
         self.context.add_fault(&self.destination, rule)
     }
@@ -361,14 +361,14 @@ impl<'c> Producer<'c> {
     /// Holds the next request.
     pub(super) fn hold_one(&self) -> Checked<Hold> {
         let hold = Hold::new();
-        self.play(Fault::HoldRequest(hold.gate()))?;
+        self.inject(Fault::HoldRequest(hold.gate()))?;
         Ok(hold)
     }
 
     /// Holds every request from now on.
     pub(super) fn hold_all(&self) -> Checked<Hold> {
         let hold = Hold::new();
-        self.play_always(Fault::HoldRequest(hold.gate()))?;
+        self.inject_always(Fault::HoldRequest(hold.gate()))?;
         Ok(hold)
     }
 

@@ -326,7 +326,7 @@ impl<'c> Queue<'c> {
     /// Returns a subscription that will receive the unsettled messages. A broker with leases
     /// redelivers them to this subscription when their leases expire. With any other broker, the
     /// subscription is reopened.
-    pub(super) async fn again(self) -> Checked<Queue<'c>> {
+    pub(super) async fn for_redelivery(self) -> Checked<Queue<'c>> {
         match self.context.has(Capability::Lease) {
             true => Ok(self),
             false => self.reopened().await,
@@ -338,13 +338,13 @@ impl<'c> Queue<'c> {
     }
 
     /// Injects a fault into the next request of this operation.
-    pub(super) fn play(&self, operation: Operation, fault: Fault) -> Checked {
+    pub(super) fn inject(&self, operation: Operation, fault: Fault) -> Checked {
         let rule = Rule::new(operation, fault);
         self.context.add_fault(&self.destination, rule)
     }
 
     /// Injects a fault into every request of this operation until the faults are cleared.
-    pub(super) fn play_always(&self, operation: Operation, fault: Fault) -> Checked {
+    pub(super) fn inject_always(&self, operation: Operation, fault: Fault) -> Checked {
         let rule = Rule::new(operation, fault).always();
         self.context.add_fault(&self.destination, rule)
     }
@@ -453,7 +453,7 @@ impl<'c> Queue<'c> {
             format!("after {after:?}"),
         )?;
         self.context.settle_ok(delivery, Settlement::Ack).await?;
-        self.left(0).await
+        self.expect_unsettled(0).await
     }
 
     /// Settles each message as `handle` decides until the queue is empty, and returns the ids in
@@ -525,7 +525,7 @@ impl<'c> Queue<'c> {
     }
 
     /// Checks that exactly `count` messages remain, allowing the broker a short time to catch up.
-    pub(super) async fn left(&self, count: usize) -> Checked {
+    pub(super) async fn expect_unsettled(&self, count: usize) -> Checked {
         let left = self
             .context
             .poll_until(|| self.unsettled(), |left| *left == count);
@@ -540,7 +540,7 @@ impl<'c> Queue<'c> {
 
     /// Checks that no message remains, and that none arrives for the length of a lease.
     pub(super) async fn is_gone(&self) -> Checked {
-        self.left(0).await?;
+        self.expect_unsettled(0).await?;
         let profile = self.context.profile;
         self.nothing_comes(profile.lease + profile.margin()).await
     }

@@ -153,7 +153,7 @@ fn what_proves_nothing_is_no_pass_and_no_fault_of_the_subject() {
     let unplayed = played(|context| {
         Box::pin(async {
             // The case sends no request, so the fault is never injected.
-            context.producer().await?.play(Fault::Throttle(None))
+            context.producer().await?.inject(Fault::Throttle(None))
         })
     });
     let panics = played(|_| Box::pin(async { panic!("a bug of the case") }));

@@ -14,8 +14,9 @@ use crate::consume::error::SourceError;
 ///
 /// `receive_once` makes one request to the broker. It returns whether the response was empty, and
 /// the usable deliveries. If all the messages in a response were corrupt or out of attempts,
-/// `receive_once` is called again, until `patience` has elapsed since the first request. The result
-/// is then an empty list. `patience` only limits these repetitions, and never interrupts a request.
+/// `receive_once` is called again, until `repeat_timeout` has elapsed since the first request. The
+/// result is then an empty list. `repeat_timeout` only limits these repetitions, and never
+/// interrupts a request.
 ///
 /// If the caller has dropped the future when messages arrive, the task releases them immediately,
 /// instead of holding them until their leases expire. This function must be called within a Tokio
@@ -26,7 +27,7 @@ use crate::consume::error::SourceError;
 /// Returns the errors of `receive_once`, or `Transient` with code `ReceiveStopped` if the task
 /// panics or the runtime shuts down first.
 pub async fn receive_detached<F>(
-    patience: Duration,
+    repeat_timeout: Duration,
     mut receive_once: impl FnMut() -> F + Send + 'static,
 ) -> Result<Vec<Box<dyn Delivery>>, SourceError>
 where
@@ -40,7 +41,7 @@ where
     };
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
-        let received = poll_until_usable(patience, request).await;
+        let received = poll_until_usable(repeat_timeout, request).await;
         if let Err(Ok(deliveries)) = sender.send(received) {
             join_all(deliveries.into_iter().map(|delivery| delivery.give_back())).await;
         }

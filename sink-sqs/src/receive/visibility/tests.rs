@@ -73,14 +73,14 @@ async fn a_timeout_is_extended_at_half_of_the_time_left_until_the_message_is_set
     let message = begin(&extender, "h");
     sleep(24 * SECOND).await;
     assert_eq!(calls.times(), [5_000, 10_000, 15_000, 20_000]);
-    let asked = calls.calls.lock().unwrap()[0].1.clone();
-    assert_eq!(asked, [("h".to_owned(), 10)]);
+    let entries = calls.calls.lock().unwrap()[0].1.clone();
+    assert_eq!(entries, [("h".to_owned(), 10)]);
     assert!(!message.lease.is_lost());
     assert_eq!(message.lease.until(), Some(calls.begun + 30 * SECOND));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_due_together_goes_in_calls_of_ten() {
+async fn extensions_that_are_due_together_are_sent_in_batches_of_ten() {
     let (extender, calls) = extender(10 * SECOND, Duration::ZERO, fine);
     for number in 0..25 {
         begin(&extender, &number.to_string());
@@ -96,7 +96,7 @@ async fn what_is_due_together_goes_in_calls_of_ten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_settled_or_forgotten_is_extended_no_more() {
+async fn a_settled_or_forgotten_message_is_no_longer_extended() {
     let (extender, calls) = extender(10 * SECOND, Duration::ZERO, fine);
     let (ended, forgotten) = (begin(&extender, "ended"), begin(&extender, "forgotten"));
     sleep(7 * SECOND).await;
@@ -126,7 +126,7 @@ async fn a_settlement_waits_for_the_call_that_extends_its_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_under_way_that_finds_the_message_lost_is_heard_by_who_settles() {
+async fn stop_reports_a_lease_lost_by_an_extension_in_flight() {
     let (extender, _calls) = extender(10 * SECOND, 2 * SECOND, |_, _| {
         Err(SinkError::permanent("ReceiptHandleIsInvalid", ""))
     });
@@ -137,7 +137,7 @@ async fn a_call_under_way_that_finds_the_message_lost_is_heard_by_who_settles() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_message_is_told_and_the_others_of_its_call_go_on() {
+async fn a_lost_lease_is_reported_and_the_rest_of_its_batch_is_still_extended() {
     let (extender, calls) = extender(10 * SECOND, Duration::ZERO, |handle, _| match handle {
         "b" => Err(SinkError::permanent(
             crate::receive::api::RECEIPT_HANDLE_EXPIRED,
@@ -157,7 +157,7 @@ async fn a_lost_message_is_told_and_the_others_of_its_call_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_that_fails_is_tried_again_while_the_timeout_lasts() {
+async fn a_failed_extension_is_retried_before_the_timeout_expires() {
     let (extender, calls) = extender(16 * SECOND, Duration::ZERO, |_, at| {
         match at < 14 * SECOND {
             true => transient(),
@@ -172,7 +172,7 @@ async fn an_extension_that_fails_is_tried_again_while_the_timeout_lasts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_right_that_is_missing_is_an_error_at_the_first_refusal() {
+async fn a_missing_permission_is_logged_as_an_error_at_the_first_denial() {
     let observer = Observer::new();
     let _listening = observer.listen();
     let denied = |_: &str, _| Err(SinkError::config("AccessDenied", ""));
@@ -185,7 +185,7 @@ async fn a_right_that_is_missing_is_an_error_at_the_first_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_whose_timeout_nothing_extends_is_lost_when_it_ends() {
+async fn a_lease_is_lost_at_its_timeout_if_no_extension_succeeds() {
     // Covers both calls that fail and calls that hang.
     for takes in [Duration::ZERO, 3_600 * SECOND] {
         let (extender, calls) = extender(16 * SECOND, takes, |_, _| transient());
@@ -198,7 +198,7 @@ async fn a_message_whose_timeout_nothing_extends_is_lost_when_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_never_reaches_past_twelve_hours_and_their_end_is_one_warning() {
+async fn extensions_stop_at_the_twelve_hour_limit_with_one_warning() {
     let observer = Observer::new();
     let _listening = observer.listen();
     let (extender, calls) = extender(3_600 * SECOND, Duration::ZERO, fine);
@@ -219,7 +219,7 @@ async fn an_extension_never_reaches_past_twelve_hours_and_their_end_is_one_warni
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_hundred_messages_of_two_seconds_stay_ours() {
+async fn two_hundred_messages_with_two_second_timeouts_keep_their_leases() {
     let (extender, calls) = extender(2 * SECOND, Duration::from_millis(200), fine);
     let messages: Vec<VisibilityTimeout> =
         (0..200).map(|n| begin(&extender, &n.to_string())).collect();

@@ -9,7 +9,8 @@ use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome};
 
 use super::arrives::of_size;
 use super::helpers::{
-    all_succeeded, check_error, check_receipt, check_unknown, ends_by, few, full, ids, slack,
+    all_succeeded, check_error, check_receipt, check_unknown, ends_by, few, full_batch_len, ids,
+    slack,
 };
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
@@ -24,13 +25,13 @@ pub(super) const CASES: &[Case] = &[
         deliveries_share_requests_as_declared,
         "concurrent deliveries share a request if, and only if, batching is declared"
     )
-    .plays(Operation::Send, &[FaultKind::Requests]),
+    .needs_faults(Operation::Send, &[FaultKind::Requests]),
     case!(
         a_request_holds_no_more_than_it_may,
         "requests fill up to their message and byte limits and never exceed them"
     )
     .needs(&[Capability::Batching])
-    .plays(Operation::Send, &[FaultKind::Requests]),
+    .needs_faults(Operation::Send, &[FaultKind::Requests]),
     case!(
         a_batch_waits_no_longer_than_it_has_to,
         "a batch is sent when it is full or its linger time ends; a direct delivery is sent \
@@ -43,20 +44,20 @@ pub(super) const CASES: &[Case] = &[
          order"
     )
     .needs(&[Capability::Batching])
-    .plays(Operation::Send, &[FaultKind::Entries]),
+    .needs_faults(Operation::Send, &[FaultKind::Entries]),
     case!(
         a_failed_member_alone_is_sent_again,
         "retrying one entry of a batch resends only that entry, unchanged"
     )
     .optional()
     .needs(&[Capability::Batching])
-    .plays(Operation::Send, &[FaultKind::Entries, FaultKind::Requests]),
+    .needs_faults(Operation::Send, &[FaultKind::Entries, FaultKind::Requests]),
     case!(
         a_failed_request_fails_its_own_members,
         "a lost request fails exactly the entries that it contained, and no message is sent twice"
     )
     .needs(&[Capability::Batching])
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::LoseRequest, FaultKind::Requests],
     ),
@@ -180,7 +181,7 @@ async fn deliver_with(
     fault: impl FnOnce(&[Envelope]) -> Fault,
 ) -> Checked<(Vec<Envelope>, Vec<Answer>)> {
     let envelopes = few(context);
-    sink.play(fault(&envelopes))?;
+    sink.inject(fault(&envelopes))?;
     let answers = sink.deliver_together(&envelopes).await?;
     Ok((envelopes, answers))
 }
@@ -291,7 +292,7 @@ async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checke
         .producer()
         .await?
         .with_option("batch_max_inflight", 1)?;
-    let count = full(context) + 3;
+    let count = full_batch_len(context) + 3;
     let envelopes: Vec<Envelope> = (0..count).map(|_| context.envelope()).collect();
     let rule = Rule::new(Operation::Send, Fault::LoseRequest).after(1);
     context.faults()?.add(&sink.destination, rule);

@@ -27,7 +27,7 @@ pub(super) const CASES: &[Case] = &[
         "a delivery cancelled in flight affects no other delivery and is not counted as failed; \
          dropping the sink afterwards does not panic"
     )
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::HoldRequest, FaultKind::HoldReply],
     ),
@@ -36,7 +36,7 @@ pub(super) const CASES: &[Case] = &[
         "cancelling or timing out one entry of a batch does not affect the others"
     )
     .needs(&[Capability::Batching])
-    .plays(Operation::Send, &[FaultKind::HoldRequest]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
         a_dropped_delivery_makes_room_for_another,
         "a delivery cancelled while queued frees its slot"
@@ -77,7 +77,7 @@ async fn a_delivery_dropped_on_its_way_is_no_failure(context: &Context<'_>) -> C
 
     let sink = context.producer().await?;
     let hold = Hold::new();
-    sink.play(Fault::HoldReply(hold.gate()))?;
+    sink.inject(Fault::HoldReply(hold.gate()))?;
     let envelope = context.envelope();
     let mut delivery = Box::pin(sink.deliver(&envelope));
     context.arrivals(&hold, 1, &mut delivery.as_mut()).await?;

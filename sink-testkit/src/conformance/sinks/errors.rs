@@ -30,18 +30,18 @@ pub(super) const CASES: &[Case] = &[
         "each row of the error table yields its class, outcome and code, leaks no payload, and \
          does not affect the next attempt"
     )
-    .plays(Operation::Send, &[FaultKind::Row]),
+    .needs_faults(Operation::Send, &[FaultKind::Row]),
     case!(
         a_failure_is_not_sent_again,
         "a failed delivery makes the declared number of requests, and no request after `deliver` \
          returns"
     )
-    .plays(Operation::Send, &[FaultKind::Row, FaultKind::Requests]),
+    .needs_faults(Operation::Send, &[FaultKind::Row, FaultKind::Requests]),
     case!(
         an_unknown_error_loses_no_message,
         "an unrecognized error is retryable"
     )
-    .plays(Operation::Send, &[FaultKind::UnknownError]),
+    .needs_faults(Operation::Send, &[FaultKind::UnknownError]),
     case!(
         a_missing_destination_is_a_config_error,
         "a missing destination is a configuration error that names the destination, and the sink \
@@ -82,7 +82,7 @@ async fn each_error_has_its_class(context: &Context<'_>) -> Checked {
             .with_headers([HeaderField::new("X-Harbor-Seal", "seal-77d0-marker")]);
         let mut codes = Vec::new();
         for ctx in [context.first_attempt(), DeliveryContext::direct()] {
-            sink.play(Fault::Row(row.name.clone()))?;
+            sink.inject(Fault::Row(row.name.clone()))?;
             let answer = sink.deliver_in(&envelope, &ctx).await;
             let error = failed(&step, answer)?;
             check_error(&step, row.class, row.outcome, &error)?;
@@ -122,7 +122,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
 
     for row in context.rows()? {
         let before = requests()?;
-        sink.play_always(Fault::Row(row.name.clone()))?;
+        sink.inject_always(Fault::Row(row.name.clone()))?;
         sink.deliver_err(&context.envelope()).await?;
         context.faults()?.clear();
         let declared = match row.class {
@@ -145,7 +145,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
 async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     for status in [400, 403, 404, 500, 503] {
-        sink.play(Fault::UnknownError(status))?;
+        sink.inject(Fault::UnknownError(status))?;
         let envelope = context.envelope();
         let error = sink.deliver_err(&envelope).await?;
         check_retried(&format!("an unknown error of status {status}"), &error)?;

@@ -77,7 +77,7 @@ pub(super) fn few(context: &Context<'_>) -> Vec<Envelope> {
 }
 
 /// Returns the number of messages in a full request, capped at 20 to keep the tests fast.
-pub(super) fn full(context: &Context<'_>) -> usize {
+pub(super) fn full_batch_len(context: &Context<'_>) -> usize {
     let batching = context.profile.batching.as_ref();
     batching.map_or(1, |batching| batching.max_entries.min(20))
 }

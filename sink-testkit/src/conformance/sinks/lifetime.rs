@@ -27,7 +27,7 @@ pub(super) const CASES: &[Case] = &[
         a_drain_waits_for_replies_until_its_deadline,
         "a drain reports the deliveries that finished and those still in flight at its deadline"
     )
-    .plays(Operation::Send, &[FaultKind::HoldReply]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldReply]),
     case!(
         a_restart_of_the_destination_needs_no_rebuild,
         "the same sink delivers again after the destination restarts"
@@ -91,7 +91,7 @@ async fn a_drain_waits_for_replies_until_its_deadline(context: &Context<'_>) -> 
     const LIMIT: Duration = Duration::from_millis(300);
     let sink = context.producer().await?;
     let hold = Hold::new();
-    sink.play_always(Fault::HoldReply(hold.gate()))?;
+    sink.inject_always(Fault::HoldReply(hold.gate()))?;
     let envelopes: Vec<Envelope> = (0..3).map(|_| context.envelope()).collect();
     let mut deliveries = pin!(sink.deliver_all(&envelopes));
     context.arrivals(&hold, 1, &mut deliveries).await?;

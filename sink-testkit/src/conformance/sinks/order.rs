@@ -12,7 +12,7 @@ use std::pin::pin;
 use dispatch_api::{DeliveryContext, Envelope};
 use futures_util::future::{join_all, try_join_all};
 
-use super::helpers::{all_succeeded, full, ids};
+use super::helpers::{all_succeeded, full_batch_len, ids};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::Producer;
@@ -42,7 +42,7 @@ pub(super) const CASES: &[Case] = &[
         "at most one request per key is in flight"
     )
     .needs(&[Capability::PipelinedOrder, Capability::Batching])
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::HoldReply, FaultKind::Requests],
     ),
@@ -105,7 +105,7 @@ async fn keeps_order(
 ) -> Checked {
     let sink = context.producer().await?;
     // The four producers share one destination, so `sink` can read back all their messages.
-    let sinks = sink.contexts()?;
+    let sinks = sink.per_call_context()?;
     let keys = sinks
         .each_ref()
         .map(|sink| Sequence::new(context, sink, count));
@@ -160,9 +160,8 @@ async fn direct_messages_of_a_key_keep_their_order(context: &Context<'_>) -> Che
 async fn one_request_of_a_key_at_a_time(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let hold = Hold::new();
-    sink.play(Fault::HoldReply(hold.gate()))?;
-    // `full` is the number of messages in a full batch (at most 20), so this is two batches.
-    let keys = [Sequence::new(context, &sink, 2 * full(context))];
+    sink.inject(Fault::HoldReply(hold.gate()))?;
+    let keys = [Sequence::new(context, &sink, 2 * full_batch_len(context))];
     let mut all = pin!(sink.deliver_all(&keys[0].envelopes));
     context.arrivals(&hold, 1, &mut all).await?;
     let step = "while the first request is held";

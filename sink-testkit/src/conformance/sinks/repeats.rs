@@ -44,7 +44,7 @@ pub(super) const CASES: &[Case] = &[
         "a lost connection is Transient, its outcome is Unknown if the message was stored, and \
          the next attempt succeeds"
     )
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::LoseRequest, FaultKind::LoseReply],
     ),
@@ -94,7 +94,10 @@ async fn deliver_duplicates(instances: [&Producer<'_>; 2], envelope: &Envelope) 
 
 async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
-    let (first, second) = (sink.contexts()?, sink.another()?.contexts()?);
+    let (first, second) = (
+        sink.per_call_context()?,
+        sink.another()?.per_call_context()?,
+    );
     let envelopes = first
         .each_ref()
         .map(|sink| sink.envelope_of(&context.unique_name("acme")));
@@ -171,7 +174,7 @@ async fn deliver_each(sinks: &[Producer<'_>], envelopes: &[Envelope]) -> Checked
 
 async fn the_receipt_of_a_repeat_names_the_first(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
-    let sinks = sink.contexts()?;
+    let sinks = sink.per_call_context()?;
     let envelopes = sinks.each_ref().map(Producer::envelope);
     deliver_each(&sinks, &envelopes).await?;
     let receipts = deliver_each(&sinks, &envelopes).await?;
@@ -188,7 +191,7 @@ async fn a_repeat_after_the_window_is_stored_again(context: &Context<'_>) -> Che
     let Some(window) = sink.sink.guarantees().dedup_window else {
         return check(false, "guarantees", "a window of deduplication", "none");
     };
-    let sinks = sink.contexts()?;
+    let sinks = sink.per_call_context()?;
     let envelopes = sinks.each_ref().map(Producer::envelope);
     deliver_each(&sinks, &envelopes).await?;
 
@@ -215,7 +218,7 @@ async fn a_lost_connection_loses_no_message(context: &Context<'_>) -> Checked {
         ("a request is lost", Fault::LoseRequest),
     ] {
         let is_stored = matches!(fault, Fault::LoseReply);
-        sink.play(fault)?;
+        sink.inject(fault)?;
         let envelope = context.envelope();
         let error = sink.deliver_err(&envelope).await?;
         // The sink may not know whether a lost request was sent, so any outcome is accepted.

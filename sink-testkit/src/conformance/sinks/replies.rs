@@ -22,43 +22,43 @@ pub(super) const CASES: &[Case] = &[
         a_throttle_asks_for_a_pause,
         "a throttled delivery fails with RetryAfter, and the next attempt succeeds"
     )
-    .plays(Operation::Send, &[FaultKind::Throttle]),
+    .needs_faults(Operation::Send, &[FaultKind::Throttle]),
     case!(
         a_hint_of_a_pause_is_read_and_bounded,
         "Retry-After is read as seconds or any of the three HTTP date formats, and is capped at \
          one hour"
     )
-    .plays(Operation::Send, &[FaultKind::ThrottleHint]),
+    .needs_faults(Operation::Send, &[FaultKind::ThrottleHint]),
     case!(
         a_delivery_without_a_reply_ends_in_time,
         "the host's deadline or the sink's timeout ends a delivery that gets no response, with \
          outcome Unknown"
     )
-    .plays(Operation::Send, &[FaultKind::Silence]),
+    .needs_faults(Operation::Send, &[FaultKind::Silence]),
     case!(
         a_success_that_is_not_understood_is_unknown,
         "an unreadable success response yields outcome Unknown and no receipt"
     )
-    .plays(Operation::Send, &[FaultKind::Garbage]),
+    .needs_faults(Operation::Send, &[FaultKind::Garbage]),
     case!(
         a_wrong_digest_leaves_the_outcome_unknown,
         "a success response with a wrong or missing digest yields outcome Unknown"
     )
     .needs(&[Capability::Digests])
-    .plays(Operation::Send, &[FaultKind::Digest]),
+    .needs_faults(Operation::Send, &[FaultKind::Digest]),
     case!(
         an_error_of_something_in_between_is_retried,
         "an error from a proxy is retryable, and its body is never quoted"
     )
-    .plays(Operation::Send, &[FaultKind::ForeignError]),
+    .needs_faults(Operation::Send, &[FaultKind::ForeignError]),
     case!(a_redirect_is_not_followed, "redirects are not followed")
-        .plays(Operation::Send, &[FaultKind::Redirect]),
+        .needs_faults(Operation::Send, &[FaultKind::Redirect]),
     case!(
         a_late_reply_answers_nobody_else,
         "a response that arrives after a timeout is not attributed to the next delivery"
     )
     .needs(&[Capability::Receipt])
-    .plays(Operation::Send, &[FaultKind::HoldReply]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldReply]),
 ];
 
 fn retry_delay(step: &str, error: &SinkError) -> Checked<Duration> {
@@ -70,7 +70,7 @@ fn retry_delay(step: &str, error: &SinkError) -> Checked<Duration> {
 
 async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
-    sink.play(Fault::Throttle(None))?;
+    sink.inject(Fault::Throttle(None))?;
     let envelope = context.envelope();
     let error = sink.deliver_err(&envelope).await?;
     let pause = retry_delay("a throttle", &error)?;
@@ -136,7 +136,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
 
     for (hint, least, most) in hints {
         let step = format!("the hint `{hint}`");
-        sink.play(Fault::Throttle(Some(hint)))?;
+        sink.inject(Fault::Throttle(Some(hint)))?;
         let answer = sink.deliver(&context.envelope()).await;
         let pause = retry_delay(&step, &failed(&step, answer)?)?;
         let expected = format!("a delay of {least:?} to {most:?}");
@@ -165,7 +165,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
             let began = Instant::now();
             let error = loop {
                 let played = context.faults()?.played();
-                patient.play(Fault::Silence)?;
+                patient.inject(Fault::Silence)?;
                 let ctx = match is_hasty {
                     true => sink.call.attempt(),
                     false => sink.call.attempt().with_deadline(Instant::now() + LIMIT),
@@ -212,7 +212,7 @@ async fn a_success_that_is_not_understood_is_unknown(context: &Context<'_>) -> C
     ] {
         let step = format!("a success of {garbage:?}");
         for ctx in [context.first_attempt(), DeliveryContext::direct()] {
-            sink.play(Fault::Garbage(garbage))?;
+            sink.inject(Fault::Garbage(garbage))?;
             let answer = sink.deliver_in(&context.envelope(), &ctx).await;
             match answer {
                 Ok(receipt) if garbage == Garbage::NoMessageId => {
@@ -238,7 +238,7 @@ async fn a_wrong_digest_leaves_the_outcome_unknown(context: &Context<'_>) -> Che
             ),
             ("no digest", Fault::MissingDigests),
         ] {
-            sink.play(fault)?;
+            sink.inject(fault)?;
             let answer = sink.deliver_in(&context.envelope(), &ctx).await;
             check_unknown(step, &failed(step, answer)?)?;
         }
@@ -268,7 +268,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         // Ignore wire logs, because they legitimately contain the server's response.
         let observer = Observer::new().without_wire_logs(context.profile.wire_logs);
         let listening = observer.listen_for_leaks();
-        sink.play(Fault::ForeignError(status, body.to_owned()))?;
+        sink.inject(Fault::ForeignError(status, body.to_owned()))?;
         let envelope = context.envelope();
         let error = failed(&step, sink.deliver(&envelope).await)?;
         drop(listening);
@@ -290,7 +290,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
 async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
-        sink.play(Fault::Redirect)?;
+        sink.inject(Fault::Redirect)?;
         let answer = sink.deliver_in(&context.envelope(), &ctx).await;
         let strayed = context.faults()?.strayed();
         check_eq("requests at the other host", &0, &strayed)?;

@@ -33,7 +33,7 @@ pub(super) const CASES: &[Case] = &[
         "a durable sink does not return before the destination has confirmed the message"
     )
     .needs(&[Capability::Durable])
-    .plays(Operation::Send, &[FaultKind::HoldReply]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldReply]),
     case!(
         a_backlog_is_not_trimmed,
         "acknowledged messages remain stored while no consumer reads them"
@@ -91,7 +91,7 @@ async fn ok_means_that_the_destination_confirmed(context: &Context<'_>) -> Check
     sink.in_each_context(async |sink| {
         let hold = Hold::new();
         let envelope = sink.envelope();
-        sink.play(Fault::HoldReply(hold.gate()))?;
+        sink.inject(Fault::HoldReply(hold.gate()))?;
         let mut delivery = pin!(sink.deliver(&envelope));
         context.arrivals(&hold, 1, &mut delivery).await?;
         let step = "while the reply is held";

@@ -24,7 +24,7 @@ pub(super) const CASES: &[Case] = &[
          failure under the error's code"
     )
     .needs(&[Capability::Telemetry])
-    .plays(Operation::Send, &[FaultKind::HoldReply, FaultKind::Row]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldReply, FaultKind::Row]),
     case!(
         metrics_and_spans_have_their_names,
         "declared telemetry uses OpenTelemetry's messaging names, and no label contains a tenant, \
@@ -36,7 +36,7 @@ pub(super) const CASES: &[Case] = &[
          no warning"
     )
     .optional()
-    .plays(Operation::Send, &[FaultKind::Row]),
+    .needs_faults(Operation::Send, &[FaultKind::Row]),
     case!(
         a_broken_recorder_changes_no_answer,
         "a panicking metrics recorder fails no delivery and causes no resend"
@@ -50,7 +50,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
     let sink = context.producer().await?;
 
     let hold = Hold::new();
-    sink.play_always(Fault::HoldReply(hold.gate()))?;
+    sink.inject_always(Fault::HoldReply(hold.gate()))?;
     let envelopes = few(context);
     let mut all = pin!(sink.deliver_all(&envelopes));
     context.arrivals(&hold, 1, &mut all).await?;
@@ -70,7 +70,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
 
     let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     for row in &context.profile.error_table {
-        sink.play(Fault::Row(row.name.clone()))?;
+        sink.inject(Fault::Row(row.name.clone()))?;
         let error = sink.deliver_err(&context.envelope()).await?;
         *expected.entry(error.code().to_owned()).or_default() += 1;
     }
@@ -153,7 +153,7 @@ async fn an_outage_does_not_flood_the_log(context: &Context<'_>) -> Checked {
     check_eq("warnings of a clean run", &0, &observer.warnings().len())?;
 
     let sink = another;
-    sink.play_always(Fault::Row(row))?;
+    sink.inject_always(Fault::Row(row))?;
     let envelopes: Vec<Envelope> = (0..30).map(|_| context.envelope()).collect();
     let answers = sink.deliver_all(&envelopes).await;
     drop(listening);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dispatch_api::{Envelope, ErrorClass, Outcome};
 use tokio::time::timeout;
 
-use super::helpers::{all_succeeded, check_error, full, ids, unrelated};
+use super::helpers::{all_succeeded, check_error, full_batch_len, ids, unrelated};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::{failed, succeeded};
@@ -22,13 +22,13 @@ pub(super) const CASES: &[Case] = &[
         "a stalled request does not block a sink that has separate connections; if requests run in \
          parallel, it also blocks no other destination or tenant"
     )
-    .plays(Operation::Send, &[FaultKind::HoldRequest]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
         no_more_requests_at_once_than_configured,
         "requests beyond batch_max_inflight wait and are sent later"
     )
     .needs(QUEUE)
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::HoldRequest, FaultKind::Requests],
     ),
@@ -38,7 +38,7 @@ pub(super) const CASES: &[Case] = &[
          queue"
     )
     .needs(QUEUE)
-    .plays(
+    .needs_faults(
         Operation::Send,
         &[FaultKind::HoldRequest, FaultKind::Requests],
     ),
@@ -48,7 +48,7 @@ pub(super) const CASES: &[Case] = &[
          other tenants"
     )
     .needs(QUEUE)
-    .plays(Operation::Send, &[FaultKind::HoldRequest]),
+    .needs_faults(Operation::Send, &[FaultKind::HoldRequest]),
 ];
 
 async fn a_held_delivery_holds_up_nothing_unrelated(context: &Context<'_>) -> Checked {
@@ -98,7 +98,7 @@ async fn no_more_requests_at_once_than_configured(context: &Context<'_>) -> Chec
         .with_option("batch_max_inflight", BOUND)?;
 
     let hold = sink.hold_all()?;
-    let envelopes = unrelated(context, "quay-7", full(context) * (BOUND + 2));
+    let envelopes = unrelated(context, "quay-7", full_batch_len(context) * (BOUND + 2));
     let mut all = pin!(sink.deliver_all(&envelopes));
     context.arrivals(&hold, BOUND, &mut all).await?;
     context.stays_open("while all is held", &mut all).await?;
@@ -125,7 +125,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let hold = sink.hold_one()?;
     let opener = context.envelope_from(Some("quay-0"), "opener", "x");
     let small = unrelated(context, "quay-small", SMALL);
-    let mut waiting: Vec<Envelope> = unrelated(context, "quay-flood", full(context) * 3);
+    let mut waiting: Vec<Envelope> = unrelated(context, "quay-flood", full_batch_len(context) * 3);
     waiting.extend(small.iter().cloned());
 
     let mut first = pin!(sink.deliver(&opener));
@@ -143,7 +143,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let last = sent.iter().rposition(|id| ids.contains(id));
     // Without the flood, the small tenant's last message would be at position `SMALL`. Allow three
     // times that, plus one full request.
-    let bound = 3 * SMALL + full(context);
+    let bound = 3 * SMALL + full_batch_len(context);
     check(
         last.is_some_and(|last| last < bound),
         "the small tenant's last message",

@@ -101,7 +101,7 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
 
     hold.release();
     settling.await?;
-    queue.left(0).await?;
+    queue.expect_unsettled(0).await?;
     let copies = context.dead_letters(&elsewhere, 1).await?;
     check_eq("the copy", &ids[0], &id_of(&copies[0].body))
 }
@@ -126,7 +126,7 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
         }
 
         let queue = context.subscribe(destination).await?;
-        queue.left(1).await?;
+        queue.expect_unsettled(1).await?;
         queue.only_these_are_left(&ids).await?;
     }
     Ok(())
@@ -139,7 +139,7 @@ async fn copy_outlives_what_is_acked_behind_its_original(context: &Context<'_>) 
     let id = id_of(retried.received().body());
     context.settle_ok(retried, Settlement::Retry).await?;
     context.ack_all(received).await?;
-    queue.left(1).await?;
+    queue.expect_unsettled(1).await?;
     let queue = queue.reopened().await?;
     queue.only_these_are_left(&[id]).await
 }

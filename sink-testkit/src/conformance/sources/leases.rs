@@ -26,33 +26,33 @@ pub(super) const CASES: &[Case] = &[
          delivery is redelivered within one lease period"
     )
     .needs(&[Capability::Extension, Capability::Lease])
-    .plays(Operation::Extend, &[FaultKind::Requests]),
+    .needs_faults(Operation::Extend, &[FaultKind::Requests]),
     case!(
         lease_extension_refused_is_lost,
         "a lease that the broker does not extend is reported as lost, and settling the delivery \
          fails"
     )
     .needs(&[Capability::Extension])
-    .plays(Operation::Extend, &[FaultKind::Gone]),
+    .needs_faults(Operation::Extend, &[FaultKind::Gone]),
     case!(
         lease_extension_failure_is_tried_again,
         "an extension that did not reach the broker is retried while the lease lasts"
     )
     .needs(&[Capability::Extension])
-    .plays(Operation::Extend, &[FaultKind::LoseRequest]),
+    .needs_faults(Operation::Extend, &[FaultKind::LoseRequest]),
     case!(
         lease_extension_partial_failure_loses_only_those,
         "if one of ten extensions fails, only that lease is lost"
     )
     .optional()
     .needs(&[Capability::Extension])
-    .plays(Operation::Extend, &[FaultKind::Entries]),
+    .needs_faults(Operation::Extend, &[FaultKind::Entries]),
     case!(
         settlement_wins_over_an_extension_under_way,
         "a retry delay overrides an extension that is in flight"
     )
     .needs(&[Capability::Extension, Capability::Delay])
-    .plays(Operation::Extend, &[FaultKind::HoldRequest]),
+    .needs_faults(Operation::Extend, &[FaultKind::HoldRequest]),
     case!(
         lease_settings_are_bounded,
         "a lease of zero or above the broker's maximum is rejected"
@@ -114,7 +114,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     }
 
     context.ack_all(deliveries).await?;
-    other.left(0).await
+    other.expect_unsettled(0).await
 }
 
 async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Checked {
@@ -154,13 +154,13 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
 
 async fn lease_extension_refused_is_lost(context: &Context<'_>) -> Checked {
     let (queue, _, delivery) = context.received().await?;
-    queue.play_always(Operation::Extend, Fault::Gone)?;
+    queue.inject_always(Operation::Extend, Fault::Gone)?;
     let lease = delivery.received().lease().clone();
     let limit = context.profile.lease + context.profile.margin();
     is_lost("a lease that is not extended", lease, limit).await?;
     context.faults()?.clear();
     context.settle_err(delivery, Settlement::Retry).await?;
-    queue.left(1).await
+    queue.expect_unsettled(1).await
 }
 
 async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checked {
@@ -170,12 +170,12 @@ async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checke
     let lease = options.lease;
     let (queue, ids) = context.queue_with(options, 1).await?;
     let delivery = queue.next_is(&ids[0]).await?;
-    queue.play(Operation::Extend, Fault::LoseRequest)?;
+    queue.inject(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
     other.nothing_comes(lease * 3 / 2).await?;
     check_leased("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>) -> Checked {
@@ -184,7 +184,7 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     let bad = context.random(deliveries.len());
     let id = id_of(deliveries[bad].received().body());
     let fault = context.entry_fails(&*deliveries[bad])?;
-    queue.play_always(Operation::Extend, fault)?;
+    queue.inject_always(Operation::Extend, fault)?;
 
     let other = queue.another().await?;
     let came = other.receive_for(context.profile.lease * 2).await?;
@@ -199,13 +199,13 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
             context.settle_ok(delivery, Settlement::Ack).await?;
         }
     }
-    queue.left(1).await
+    queue.expect_unsettled(1).await
 }
 
 async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> Checked {
     let (queue, id, delivery) = context.received().await?;
     let request = Hold::new();
-    queue.play(Operation::Extend, Fault::HoldRequest(request.gate()))?;
+    queue.inject(Operation::Extend, Fault::HoldRequest(request.gate()))?;
     let limit = context.profile.lease;
     let arrived = context.within(limit, "wait for an extension", request.arrived());
     arrived.await?;

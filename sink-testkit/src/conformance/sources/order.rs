@@ -109,7 +109,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     check_eq("handlers of one key at once", &1, &most)?;
     let step = "handlers of all keys at once";
     check(most_of_all > 1, step, "two or more", "one")?;
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn order_outlives_a_handover(context: &Context<'_>) -> Checked {

@@ -109,7 +109,7 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
         }
         context.settle_ok(delivery, Settlement::Ack).await?;
     }
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
@@ -177,7 +177,7 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
 
     let ids = queue.put_hooks(1).await?;
     let reply = Hold::new();
-    queue.play(Operation::Receive, Fault::HoldReply(reply.gate()))?;
+    queue.inject(Operation::Receive, Fault::HoldReply(reply.gate()))?;
     tokio::select! {
         _ = queue.try_receive(1) => {
             return Err(Failure::of_kit("receive", "the fixture did not hold the response"));
@@ -272,7 +272,7 @@ async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
 
     context.ack_all(to_first).await?;
     context.ack_all(to_second).await?;
-    second.left(0).await?;
+    second.expect_unsettled(0).await?;
 
     first.close().await?;
     let ids = second.put_hooks(1).await?;
@@ -298,7 +298,7 @@ async fn receive_groups_each_get_all(context: &Context<'_>) -> Checked {
         let received = queue.take(ids.len()).await?;
         check_same("received messages", &ids, &ids_of(&received))?;
         context.ack_all(received).await?;
-        queue.left(0).await?;
+        queue.expect_unsettled(0).await?;
         queue.close().await?;
     }
     Ok(())

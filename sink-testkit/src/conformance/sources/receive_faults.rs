@@ -3,8 +3,8 @@
 //! Each case stores one message, injects faults into the source's receive requests, and checks the
 //! results. It then clears the faults, and checks that the message still arrives.
 //!
-//! To *play* a fault is to inject it. `Case::plays` lists the faults that a case requires,
-//! `Profile::plays` reports whether the fixture supports one, and `Queue::play` injects one.
+//! `Case::needs_faults` lists the faults that a case requires, `Profile::plays` reports whether the
+//! fixture supports one, and `Queue::inject` injects one.
 //!
 //! A *row* is an entry in the profile's error table: a broker error, and the class that the plugin
 //! must assign to it. `Fault::Row` responds to a request with that error.
@@ -26,19 +26,19 @@ pub(super) const CASES: &[Case] = &[
         receive_failures_are_errors_and_lose_nothing,
         "every failed receive returns an error, and the message arrives once the broker recovers"
     )
-    .plays(Operation::Receive, &[FaultKind::UnknownError]),
+    .needs_faults(Operation::Receive, &[FaultKind::UnknownError]),
     case!(
         receive_error_classes_are_the_tables,
         "each broker error has the class that the profile's error table declares"
     )
-    .plays(Operation::Receive, &[FaultKind::Row]),
+    .needs_faults(Operation::Receive, &[FaultKind::Row]),
     case!(
         receive_with_a_wrong_digest_is_not_delivered,
         "a message that does not match its digest is neither delivered nor settled, and is \
          redelivered"
     )
     .needs(&[Capability::Digests])
-    .plays(Operation::Receive, &[FaultKind::Digest]),
+    .needs_faults(Operation::Receive, &[FaultKind::Digest]),
 ];
 
 async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> Checked {
@@ -100,7 +100,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
 async fn receive_error_classes_are_the_tables(context: &Context<'_>) -> Checked {
     let (queue, ids) = context.queue_of(1).await?;
     for row in context.rows()? {
-        queue.play(Operation::Receive, Fault::Row(row.name.clone()))?;
+        queue.inject(Operation::Receive, Fault::Row(row.name.clone()))?;
         let received = queue.next_result().await?;
         context.faults()?.clear();
         let class = received.err().map(|error| error.class().as_str());
@@ -117,7 +117,7 @@ async fn receive_with_a_wrong_digest_is_not_delivered(context: &Context<'_>) -> 
         .put(&queue.destination, slice::from_ref(&hook))
         .await?;
 
-    queue.play(Operation::Receive, Fault::WrongBodyDigest)?;
+    queue.inject(Operation::Receive, Fault::WrongBodyDigest)?;
     match queue.try_receive(1).await? {
         Ok(received) => check_eq("deliveries with a wrong digest", &0, &received.len())?,
         Err(error) => check_eq("the class", &ErrorClass::Transient, &error.class())?,
@@ -125,9 +125,9 @@ async fn receive_with_a_wrong_digest_is_not_delivered(context: &Context<'_>) -> 
 
     context.faults()?.clear();
     // The broker must still hold the message. It redelivers the message when the lease expires or,
-    // if it has no leases, when `again` reopens the subscription.
-    queue.left(1).await?;
-    let queue = queue.again().await?;
+    // if it has no leases, when `for_redelivery` reopens the subscription.
+    queue.expect_unsettled(1).await?;
+    let queue = queue.for_redelivery().await?;
     let delivery = queue.next_is(&ids[0]).await?;
     let received = delivery.received();
     check_content(context, &hook, (received.body(), received.attributes()))?;

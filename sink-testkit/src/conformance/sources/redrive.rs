@@ -81,7 +81,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
         for letter in context.dead_letters(&dead, letters).await? {
             check_content(context, &hook, (&letter.body, &letter.attributes))?;
         }
-        queue.left(0).await?;
+        queue.expect_unsettled(0).await?;
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
     let letters = context.dead_letters(&dead, spent.len()).await?;
     let letters: Vec<String> = letters.iter().map(|letter| id_of(&letter.body)).collect();
     check_same("dead letters", spent, &letters)?;
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn redrive_spends_only_what_was_handled(context: &Context<'_>) -> Checked {

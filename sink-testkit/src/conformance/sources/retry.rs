@@ -31,12 +31,12 @@ pub(super) const CASES: &[Case] = &[
         retry_that_fails_is_no_success,
         "a failed retry returns an error, and the message is redelivered when its lease ends"
     )
-    .plays(Operation::Nack, &[FaultKind::UnknownError]),
+    .needs_faults(Operation::Nack, &[FaultKind::UnknownError]),
     case!(
         retry_lost_reply_is_unknown,
         "a retry whose response is lost returns Unknown, and the message is redelivered"
     )
-    .plays(Operation::Nack, &[FaultKind::LoseReply]),
+    .needs_faults(Operation::Nack, &[FaultKind::LoseReply]),
     case!(
         retry_after_comes_when_its_delay_is_over,
         "a retry delay still applies after the subscription closes; a source without delays \
@@ -93,7 +93,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         begun = Instant::now();
         context.settle_ok(delivery, settlement).await?;
     }
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
@@ -119,7 +119,7 @@ async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
         let count = seen.iter().filter(|seen| *seen == id).count();
         check_eq("how often a message was handled", &(retries + 1), &count)?;
     }
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn retry_that_fails_is_no_success(context: &Context<'_>) -> Checked {
@@ -165,8 +165,8 @@ async fn retry_after_is_said_to_be_unsupported(context: &Context<'_>) -> Checked
         Ok(()) => return Err(Failure::new("retry_after", "a rejection", "Ok")),
         Err(error) => check_eq("a delay that is not supported", &"refused", &error.as_str())?,
     }
-    queue.left(1).await?;
-    let queue = queue.again().await?;
+    queue.expect_unsettled(1).await?;
+    let queue = queue.for_redelivery().await?;
     queue.only_these_are_left(&[id]).await
 }
 
@@ -184,7 +184,7 @@ async fn retry_after_above_the_maximum_is_shortened_or_refused(context: &Context
             check_eq("a delay that is too long", &"refused", &error.as_str())?;
         }
         queue.nothing_comes(context.profile.margin() * 2).await?;
-        queue.left(1).await?;
+        queue.expect_unsettled(1).await?;
     }
     Ok(())
 }

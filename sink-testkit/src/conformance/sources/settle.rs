@@ -35,29 +35,29 @@ pub(super) const CASES: &[Case] = &[
         ack_that_fails_is_no_success,
         "a failed ack returns an error, and the message is redelivered"
     )
-    .plays(Operation::Ack, &[FaultKind::UnknownError]),
+    .needs_faults(Operation::Ack, &[FaultKind::UnknownError]),
     case!(
         drop_that_fails_is_no_success,
         "a failed drop returns an error, and the message is redelivered"
     )
-    .plays(Operation::Ack, &[FaultKind::LoseRequest]),
+    .needs_faults(Operation::Ack, &[FaultKind::LoseRequest]),
     case!(
         ack_lost_reply_is_unknown,
         "an ack whose response is lost returns Unknown"
     )
-    .plays(Operation::Ack, &[FaultKind::LoseReply]),
+    .needs_faults(Operation::Ack, &[FaultKind::LoseReply]),
     case!(
         ack_silence_is_unknown_and_bounded,
         "an ack without a response times out as Unknown, and the message is redelivered"
     )
-    .plays(Operation::Ack, &[FaultKind::Silence]),
+    .needs_faults(Operation::Ack, &[FaultKind::Silence]),
     case!(
         ack_batch_partial_failure_is_told_per_message,
         "each ack of a batch gets its own result"
     )
     .optional()
     .needs(&[Capability::BatchedSettlement])
-    .plays(Operation::Ack, &[FaultKind::Entries]),
+    .needs_faults(Operation::Ack, &[FaultKind::Entries]),
     case!(
         late_settlement_leaves_the_message_to_its_holder,
         "settling a message that another consumer now holds returns Lost and has no effect"
@@ -90,7 +90,7 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
         let left = queue.unsettled().await?;
         check_eq("messages left right after the results", &0, &left)?;
     }
-    queue.left(0).await?;
+    queue.expect_unsettled(0).await?;
 
     let queue = queue.reopened().await?;
     queue.is_gone().await?;
@@ -123,7 +123,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     }
     drop(received);
 
-    let queue = queue.again().await?;
+    let queue = queue.for_redelivery().await?;
     let came = queue.handle_all(|_| Settlement::Ack).await?;
     let expected = [1, 2, 3, 5].map(|number| ids[number].clone());
     for id in &expected {
@@ -163,7 +163,7 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
         check_eq("acks, nacks and extensions", &before, &requests())?;
     }
 
-    let queue = queue.again().await?;
+    let queue = queue.for_redelivery().await?;
     queue.only_these_are_left(&ids).await
 }
 
@@ -180,15 +180,15 @@ pub(super) async fn check_settlement_fails(
         Settlement::Ack | Settlement::Drop => Operation::Ack,
         _ => Operation::Nack,
     };
-    queue.play_always(operation, fault)?;
+    queue.inject_always(operation, fault)?;
     let word = context.settle_err(delivery, settlement).await?;
     context.faults()?.clear();
     check_eq("the outcome", &outcome.unwrap_or(word), &word)?;
     if left == 0 {
         return queue.is_gone().await;
     }
-    queue.left(left).await?;
-    let queue = queue.again().await?;
+    queue.expect_unsettled(left).await?;
+    let queue = queue.for_redelivery().await?;
     queue.only_these_are_left(&[id]).await
 }
 
@@ -218,7 +218,7 @@ async fn ack_batch_partial_failure_is_told_per_message(context: &Context<'_>) ->
 
     let failing = context.random(ids.len());
     let fault = context.entry_fails(&*received[failing])?;
-    queue.play_always(Operation::Ack, fault)?;
+    queue.inject_always(Operation::Ack, fault)?;
     let settling = received.into_iter();
     let settling = settling.map(|delivery| context.settled(delivery, Settlement::Ack));
     let settled = try_join_all(settling).await?;
@@ -262,7 +262,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     let is_lost = leased.iter().any(|it| it.received().lease().is_lost());
     check_eq("the other's lease is lost", &false, &is_lost)?;
     context.ack_all(leased).await?;
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 async fn ack_of_one_delivered_twice_in_one_request(context: &Context<'_>) -> Checked {
@@ -279,7 +279,7 @@ async fn ack_of_one_delivered_twice_in_one_request(context: &Context<'_>) -> Che
     late.map(drop)?;
     check_eq("the ack of the second delivery", &"ok", &outcome(&second?))?;
     check_eq("the ack of a neighbour", &"ok", &outcome(&neighbour?))?;
-    queue.left(0).await
+    queue.expect_unsettled(0).await
 }
 
 /// Acknowledges on another thread's runtime, which uses the real clock, while this runtime keeps

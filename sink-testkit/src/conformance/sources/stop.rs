@@ -20,7 +20,7 @@ pub(super) const CASES: &[Case] = &[
         stop_with_a_silent_broker_is_bounded,
         "an unresponsive broker does not prevent a consumer from stopping"
     )
-    .plays(Operation::Receive, &[FaultKind::Silence]),
+    .needs_faults(Operation::Receive, &[FaultKind::Silence]),
     case!(
         close_is_honest,
         "a closed subscription receives nothing, returns an error for a settlement that it cannot \
@@ -75,7 +75,7 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
 
 async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
-    queue.play_always(Operation::Receive, Fault::Silence)?;
+    queue.inject_always(Operation::Receive, Fault::Silence)?;
     let stop = Stop::new();
     let consumer = consume(&queue, 1, stop.clone(), |_| async { Settlement::Ack });
 
@@ -111,7 +111,7 @@ async fn close_is_honest(context: &Context<'_>) -> Checked {
     if context.settled(delivery, Settlement::Ack).await?.is_err() {
         left.push(id);
     }
-    queue.left(left.len()).await?;
+    queue.expect_unsettled(left.len()).await?;
     left.extend(queue.put_hooks(1).await?);
     // A closed subscription may return either an error or an empty result.
     if let Ok(received) = queue.try_receive(1).await? {
@@ -131,7 +131,7 @@ async fn resume_after_close_loses_nothing(context: &Context<'_>) -> Checked {
     context.settle_ok(first, Settlement::Ack).await?;
     drop(received);
     queue.close().await?;
-    queue.left(4).await?;
+    queue.expect_unsettled(4).await?;
     ids.retain(|id| *id != acked);
     ids.extend(queue.put_hooks(2).await?);
     let queue = queue.another().await?;

@@ -175,11 +175,13 @@ impl Delivery for BrokenDelivery {
         let inner = self.inner.take().expect("it is settled once");
         match self.seam {
             // The broker gets the wrong settlement.
-            Seam::Settle(change) => inner.settle(change(settlement, &self.received)).await,
+            Seam::ChangeSettlement(change) => {
+                inner.settle(change(settlement, &self.received)).await
+            }
             // The broker gets the right settlement, but the caller gets the wrong result.
-            Seam::Settled(change) => change(settlement, inner.settle(settlement).await),
+            Seam::ChangeSettleResult(change) => change(settlement, inner.settle(settlement).await),
             // If the seam returns a delay, the caller gets `Ok` before the broker gets the request.
-            Seam::Early(after) => match after(settlement) {
+            Seam::ConfirmEarly(after) => match after(settlement) {
                 None => inner.settle(settlement).await,
                 Some(pause) => {
                     tokio::spawn(async move {

@@ -21,7 +21,9 @@
 //!     "reports an ack as successful before it is sent",
 //!     "ack_and_drop_consume_for_good",
 //!     "messages left right after the results: expected 0; observed 20",
-//!     Seam::Early(|settlement| (settlement == Settlement::Ack).then_some(Duration::from_secs(5))),
+//!     Seam::ConfirmEarly(|settlement| {
+//!         (settlement == Settlement::Ack).then_some(Duration::from_secs(5))
+//!     }),
 //! )
 //! ```
 //!

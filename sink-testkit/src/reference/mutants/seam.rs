@@ -86,11 +86,11 @@ pub(in crate::reference) enum Seam {
     /// Runs every receive on the runtime that opened the subscription.
     FirstRuntime,
     /// Changes the settlement of a delivery.
-    Settle(fn(Settlement, &Received) -> Settlement),
+    ChangeSettlement(fn(Settlement, &Received) -> Settlement),
     /// Changes the result of a settlement.
-    Settled(fn(Settlement, Result<(), SettleError>) -> Result<(), SettleError>),
+    ChangeSettleResult(fn(Settlement, Result<(), SettleError>) -> Result<(), SettleError>),
     /// Reports a settlement as successful immediately, and performs it after the returned delay.
-    Early(fn(Settlement) -> Option<Duration>),
+    ConfirmEarly(fn(Settlement) -> Option<Duration>),
     /// Settles a delivery when it is dropped or, with `None`, extends its lease forever.
     Abandoned(Option<Settlement>),
     /// Leaves the subscription open on `close`. With a settlement, `close` also receives once, and

@@ -27,13 +27,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports an ack as successful before it is sent",
         "ack_and_drop_consume_for_good",
         "messages left right after the results: expected 0; observed 20",
-        Seam::Early(|settlement| (settlement == Settlement::Ack).then_some(Duration::from_secs(5))),
+        Seam::ConfirmEarly(|settlement| {
+            (settlement == Settlement::Ack).then_some(Duration::from_secs(5))
+        }),
     ),
     Mutant::new(
         "releases a message that is settled with Drop",
         "ack_and_drop_consume_for_good",
         "messages left right after the results: expected 0; observed 20",
-        Seam::Settle(|settlement, _| match settlement {
+        Seam::ChangeSettlement(|settlement, _| match settlement {
             Settlement::Drop => Settlement::Retry,
             other => other,
         }),
@@ -102,19 +104,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a failed ack as successful",
         "ack_that_fails_is_no_success",
         "ack: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Ack, settlement, settled)),
+        Seam::ChangeSettleResult(|settlement, settled| {
+            ignore_failure(Settlement::Ack, settlement, settled)
+        }),
     ),
     Mutant::new(
         "reports a failed drop as successful",
         "drop_that_fails_is_no_success",
         "drop: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Drop, settlement, settled)),
+        Seam::ChangeSettleResult(|settlement, settled| {
+            ignore_failure(Settlement::Drop, settlement, settled)
+        }),
     ),
     Mutant::new(
         "reports an ack whose response is lost as rejected",
         "ack_lost_reply_is_unknown",
         "the outcome: expected \"unknown\"; observed \"refused\"",
-        Seam::Settled(|_, settled| unknown_is_refused(settled)),
+        Seam::ChangeSettleResult(|_, settled| unknown_is_refused(settled)),
     ),
     Mutant::new(
         "has no timeout for an ack",
@@ -144,7 +150,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports an ack as successful after its lease was lost",
         "late_settlement_leaves_the_message_to_its_holder",
         "a late ack: expected \"lost\"; observed \"ok\"",
-        Seam::Settled(|_, settled| match settled {
+        Seam::ChangeSettleResult(|_, settled| match settled {
             Err(SettleError::Lost(_)) => Ok(()),
             other => other,
         }),
@@ -210,7 +216,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "delays an immediate retry",
         "retry_brings_the_same_message_back",
         "a retry: expected it comes well within the lease",
-        Seam::Settle(|settlement, _| {
+        Seam::ChangeSettlement(|settlement, _| {
             replace_retry(Settlement::RetryAfter(DAY / 1_000), settlement)
         }),
     ),
@@ -218,7 +224,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks a message at its tenth retry",
         "retry_brings_the_same_message_back",
         "received deliveries: expected 1; observed 0",
-        Seam::Settle(|settlement, received| match received.redelivery_count() {
+        Seam::ChangeSettlement(|settlement, received| match received.redelivery_count() {
             Some(10..) => Settlement::Ack,
             _ => settlement,
         }),
@@ -260,7 +266,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks a message on its third retry",
         "retry_storm_loses_nothing",
         "consume: expected completion within",
-        Seam::Settle(|settlement, received| match received.redelivery_count() {
+        Seam::ChangeSettlement(|settlement, received| match received.redelivery_count() {
             Some(3..) => replace_retry(Settlement::Ack, settlement),
             _ => settlement,
         }),
@@ -269,25 +275,27 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a failed retry as successful",
         "retry_that_fails_is_no_success",
         "retry: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Retry, settlement, settled)),
+        Seam::ChangeSettleResult(|settlement, settled| {
+            ignore_failure(Settlement::Retry, settlement, settled)
+        }),
     ),
     Mutant::new(
         "reports a retry whose response is lost as rejected",
         "retry_lost_reply_is_unknown",
         "the outcome: expected \"unknown\"; observed \"refused\"",
-        Seam::Settled(|_, settled| unknown_is_refused(settled)),
+        Seam::ChangeSettleResult(|_, settled| unknown_is_refused(settled)),
     ),
     Mutant::new(
         "ignores the delay of a retry",
         "retry_after_comes_when_its_delay_is_over",
         "the redelivery time: expected between",
-        Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
+        Seam::ChangeSettlement(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
     ),
     Mutant::new(
         "rounds a delay down to whole seconds",
         "retry_after_comes_when_its_delay_is_over",
         "the redelivery time: expected between",
-        Seam::Settle(|settlement, _| {
+        Seam::ChangeSettlement(|settlement, _| {
             delayed(settlement, |delay| {
                 Settlement::RetryAfter(Duration::from_secs(delay.as_secs()))
             })
@@ -297,20 +305,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks a message whose retry it cannot delay",
         "retry_after_comes_when_its_delay_is_over",
         "messages left: expected 1; observed 0",
-        Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Ack)),
+        Seam::ChangeSettlement(|settlement, _| delayed(settlement, |_| Settlement::Ack)),
     )
     .in_mode(Mode::Log),
     Mutant::new(
         "retries immediately if the delay exceeds the maximum",
         "retry_after_above_the_maximum_is_shortened_or_refused",
         "unexpected deliveries: expected 0; observed 1",
-        Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
+        Seam::ChangeSettlement(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
     ),
     Mutant::new(
         "panics on a delay that overflows",
         "retry_after_above_the_maximum_is_shortened_or_refused",
         "expected Ok or an error; observed a panic",
-        Seam::Settle(|settlement, _| {
+        Seam::ChangeSettlement(|settlement, _| {
             delayed(settlement, |_| {
                 resume_unwind(Box::new("the delay overflows"))
             })
@@ -320,21 +328,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a retry as successful while its copy is in flight",
         "copy_is_stored_before_the_original_is_done",
         "retry: expected a wait for the copy",
-        Seam::Early(|settlement| (settlement == Settlement::Retry).then_some(Duration::ZERO)),
+        Seam::ConfirmEarly(|settlement| {
+            (settlement == Settlement::Retry).then_some(Duration::ZERO)
+        }),
     )
     .in_mode(Mode::Log),
     Mutant::new(
         "reports a retry as successful although its copy failed",
         "copy_that_fails_keeps_the_original",
         "retry: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Retry, settlement, settled)),
+        Seam::ChangeSettleResult(|settlement, settled| {
+            ignore_failure(Settlement::Retry, settlement, settled)
+        }),
     )
     .in_mode(Mode::Log),
     Mutant::new(
         "acks a retried message without publishing a copy",
         "copy_outlives_what_is_acked_behind_its_original",
         "messages left: expected 1; observed 0",
-        Seam::Settle(|settlement, _| replace_retry(Settlement::Ack, settlement)),
+        Seam::ChangeSettlement(|settlement, _| replace_retry(Settlement::Ack, settlement)),
     )
     .in_mode(Mode::Log),
 ];

@@ -66,7 +66,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "lets an extension override a retry delay",
         "settlement_wins_over_an_extension_under_way",
         "the redelivery time: expected between",
-        Seam::Settle(|settlement, _| {
+        Seam::ChangeSettlement(|settlement, _| {
             delayed(settlement, |_| {
                 Settlement::RetryAfter(Duration::from_secs(30))
             })
@@ -96,7 +96,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks a message that is dropped at its last attempt",
         "redrive_takes_only_what_is_spent",
         "dead letters: expected 1; observed 0",
-        Seam::Settle(|settlement, _| match settlement {
+        Seam::ChangeSettlement(|settlement, _| match settlement {
             Settlement::Drop => Settlement::Ack,
             other => other,
         }),
@@ -105,7 +105,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "dead-letters a message that succeeded on its last attempt",
         "redrive_takes_only_what_is_spent",
         "dead letters: expected 1; observed 2",
-        Seam::Settle(|settlement, received| match received.redelivery_count() {
+        Seam::ChangeSettlement(|settlement, received| match received.redelivery_count() {
             Some(2..) => Settlement::Retry,
             _ => settlement,
         }),
@@ -164,13 +164,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks the messages of handlers that were dropped",
         "stop_gives_back_what_was_not_handled",
         "messages left: expected 4; observed",
-        Seam::Settle(|settlement, _| replace_retry(Settlement::Ack, settlement)),
+        Seam::ChangeSettlement(|settlement, _| replace_retry(Settlement::Ack, settlement)),
     ),
     Mutant::new(
         "delays the redelivery of unhandled messages when it stops",
         "stop_gives_back_what_was_not_handled",
         "redelivered messages: expected well within its lease",
-        Seam::Settle(|settlement, _| {
+        Seam::ChangeSettlement(|settlement, _| {
             replace_retry(Settlement::RetryAfter(DAY / 1_000), settlement)
         }),
     ),

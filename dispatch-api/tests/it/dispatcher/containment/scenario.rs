@@ -1,4 +1,7 @@
 //! A scenario: the tenants, nodes, hooks and faults that a seed determines.
+//!
+//! The seeds in `REGRESSIONS` depend on the order of the random draws. Adding, removing or moving a
+//! draw gives them other scenarios, which may no longer reproduce their bugs.
 
 use std::fmt;
 use std::ops::Range;
@@ -117,9 +120,7 @@ impl Scenario {
             (0..tenants).for_each(|tenant| scenario.add(SECOND, tenant, 1));
         }
         match rng.u32(..10) {
-            // This case depends on the seed instead of a draw, so that the regression seeds keep
-            // their scenarios.
-            _ if seed % 5 == 4 => scenario.draw_two_faults(rng),
+            _ if is_two_fault_seed(seed) => scenario.draw_two_faults(rng),
             0 => scenario.draw_outage(rng),
             1 => scenario.draw_bad_node(rng),
             2 => scenario.draw_poison(rng),
@@ -367,6 +368,12 @@ impl fmt::Display for Scenario {
         summary.tenants.truncate(4);
         write!(f, "{bad} of {} tenants: {summary:?}", self.tenants.len())
     }
+}
+
+/// Whether the seed's scenario combines two faults. This depends on the seed instead of a draw, so
+/// that the regression seeds keep their scenarios.
+fn is_two_fault_seed(seed: u64) -> bool {
+    seed % 5 == 4
 }
 
 fn one_in(rng: &mut Rng, odds: u32) -> bool {
