@@ -51,7 +51,7 @@ pub(crate) async fn serve(
     let health = async || json_text_response(StatusCode::OK, r#"{"status":"ok"}"#.to_owned());
     let unknown = async || ApiError::not_found("not_found");
     let router = Router::new()
-        .route("/v1/claims/{tenant}/{claim_id}", get(answer))
+        .route("/v1/claims/{tenant}/{claim_id}", get(get_body))
         .layer(from_fn_with_state(access, guard))
         .route("/health", get(health))
         .fallback(unknown)
@@ -67,7 +67,7 @@ pub(crate) async fn serve(
 }
 
 /// Authorizes a request for a body, responds to it and counts the response.
-async fn answer(
+async fn get_body(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
     method: Method,
@@ -76,17 +76,17 @@ async fn answer(
     let body = async {
         caller.check(Rule::PerTenant(&[Scope::ClaimsRead]))?;
         caller.check_tenant(&tenant)?;
-        let life = caller.view(Some(&tenant), &**gateway.store.router().state);
-        gateway.body(&tenant, &claim_id, life).await
+        let readable_history = caller.view(Some(&tenant), &**gateway.store.router().state);
+        gateway.body(&tenant, &claim_id, readable_history).await
     };
-    let answer = body.await.into_response();
+    let response = body.await.into_response();
 
     let labels = [
         ("method", method.to_string()),
-        ("status", answer.status().as_u16().to_string()),
+        ("status", response.status().as_u16().to_string()),
     ];
     counter!("ankusa_claim_check_gateway_requests_total", &labels).increment(1);
-    answer
+    response
 }
 
 impl Gateway {
@@ -96,16 +96,16 @@ impl Gateway {
         &self,
         tenant: &str,
         claim_id: &str,
-        life: Option<Life>,
+        readable_history: Option<Life>,
     ) -> Result<impl IntoResponse, ApiError> {
-        let refused = |code| ApiError::new(StatusCode::BAD_REQUEST, code);
+        let bad_request = |code| ApiError::new(StatusCode::BAD_REQUEST, code);
         // A placeholder id validates the tenant alone, so that the error names the invalid part.
-        let any = ClaimRef::new(tenant, ClaimId::new(0, 0, 0));
-        any.map_err(|_| refused("invalid_tenant"))?;
+        let placeholder = ClaimRef::new(tenant, ClaimId::new(0, 0, 0));
+        placeholder.map_err(|_| bad_request("invalid_tenant"))?;
         let claim = format!("urn:ankusa:claim:v1:{tenant}:{claim_id}").parse();
-        let claim: ClaimRef = claim.map_err(|_| refused("invalid_id"))?;
+        let claim: ClaimRef = claim.map_err(|_| bad_request("invalid_id"))?;
 
-        if !self.is_visible(&claim, life).await? {
+        if !self.is_visible(&claim, readable_history).await? {
             return Err(ApiError::not_found("not_found"));
         }
 
@@ -135,17 +135,23 @@ impl Gateway {
         Ok((headers, sha256, body))
     }
 
-    /// Whether a caller who is limited to `life` may read the body. `None` permits nothing.
+    /// Whether a caller limited to `readable_history` may read the body. `None` permits nothing.
     ///
     /// The consumers of a deleted tenant can still fetch its bodies, until its name is reused.
-    async fn is_visible(&self, claim: &ClaimRef, life: Option<Life>) -> Result<bool, ApiError> {
-        // A life without a start covers every body under the name.
-        let Some((life, began_after)) = life.and_then(|it| Some((it, it.began_after()?))) else {
-            return Ok(life.is_some());
+    async fn is_visible(
+        &self,
+        claim: &ClaimRef,
+        readable_history: Option<Life>,
+    ) -> Result<bool, ApiError> {
+        // A `Life` without a start covers every body under the name.
+        let Some((readable_history, began_after)) =
+            readable_history.and_then(|it| Some((it, it.began_after()?)))
+        else {
+            return Ok(readable_history.is_some());
         };
 
         let is_own = match self.store.backend().hook_of_body(&path(claim)).await? {
-            Some(number) => life.has_hook(number),
+            Some(number) => readable_history.has_hook(number),
             // The hook is not in the store, but claim ids sort by the time of its arrival.
             None => claim.id().as_str() > last_claim_id(began_after).as_str(),
         };
@@ -181,12 +187,12 @@ mod tests {
             ("default", "01KDVDNA3V24H36H2NCSVRG000", 404, "not_found"),
             ("default", claim.id().as_str(), 502, "integrity_mismatch"),
         ] {
-            let refused = gateway
+            let error = gateway
                 .body(tenant, claim_id, Some(Life::ALL))
                 .await
                 .err()
                 .unwrap();
-            assert_eq!((refused.status().as_u16(), refused.code()), (status, code));
+            assert_eq!((error.status().as_u16(), error.code()), (status, code));
         }
     }
 }

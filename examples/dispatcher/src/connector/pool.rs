@@ -25,8 +25,8 @@
 //! 4. The watcher acquires the locks on the keys of B and C, which proves that they have ended. Callers
 //!    can now have eight sessions.
 //! 5. A is still waiting for a standby to confirm its commit. The ninth session becomes available once
-//!    A has ended. `Pool::settle` waits for that, so that ingest does not retry an insert that may
-//!    still commit.
+//!    A has ended. `Pool::await_abandoned` waits for that, so that ingest does not retry an
+//!    insert that may still commit.
 //!
 //! # Query plans
 //!
@@ -179,7 +179,7 @@ impl Pool {
     }
 
     /// Waits for the sessions that have been abandoned so far to end. Returns whether they have.
-    pub(crate) async fn settle(&self, limit: Duration) -> bool {
+    pub(crate) async fn await_abandoned(&self, limit: Duration) -> bool {
         let (keys, deadline) = (
             self.shared.state().abandoned.clone(),
             Instant::now() + limit,
@@ -331,7 +331,7 @@ impl Shared {
     /// Makes all open sessions suspect and abandons the idle ones, because the cause of one session's
     /// failure has probably broken the others. `began` is when the failed session was opened. Does nothing
     /// and returns false if that session was already suspect.
-    fn suspect_sessions_like(&self, began: Instant) -> bool {
+    fn suspect_open_sessions(&self, began: Instant) -> bool {
         let state = &mut *self.state();
         if state.suspect_before > Some(began) {
             return false;
@@ -394,7 +394,7 @@ impl Connection<'_> {
     /// suspect, leaves the others alone and returns false.
     pub(crate) fn discard_with_older(self) -> bool {
         let began = self.session.as_ref().map(|session| session.began);
-        began.is_some_and(|began| self.pool.suspect_sessions_like(began))
+        began.is_some_and(|began| self.pool.suspect_open_sessions(began))
     }
 }
 

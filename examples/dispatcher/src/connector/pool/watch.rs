@@ -75,7 +75,7 @@ async fn watch(pool: &Shared, client: &Client) {
     // After a timeout, the watcher's own session may live on, and the pool's connections may hang too.
     if response.is_err() && has_worked {
         pool.abandon(&mut pool.state(), key);
-        pool.suspect_sessions_like(began);
+        pool.suspect_open_sessions(began);
     }
 }
 

@@ -261,7 +261,7 @@ impl Postgres {
             };
             unknown_since.get_or_insert(started_at);
             // An abandoned statement that still commits would store the hooks a second time.
-            if time_left.is_zero() || !self.0.pool.settle(time_left).await {
+            if time_left.is_zero() || !self.0.pool.await_abandoned(time_left).await {
                 return Err(error);
             }
             insert.prepare_retry();

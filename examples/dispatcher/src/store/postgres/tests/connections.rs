@@ -139,9 +139,9 @@ async fn the_session_of_a_broken_connection_is_awaited() {
     response.unwrap_err();
     until("the client is closed", async || client.is_closed()).await;
     drop(client);
-    assert!(!pool.settle(Duration::ZERO).await);
+    assert!(!pool.await_abandoned(Duration::ZERO).await);
     standby.run("COMMIT").await;
-    assert!(pool.settle(Duration::from_secs(60)).await);
+    assert!(pool.await_abandoned(Duration::from_secs(60)).await);
 }
 
 #[tokio::test]
