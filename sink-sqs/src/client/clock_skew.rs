@@ -109,27 +109,93 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_clock_is_corrected_by_dates_that_are_apart_fresh_and_not_too_slow() {
-        // Inputs: `Date`, whether the response was cached, and the request's duration. Expected:
-        // whether to sign again, and the estimated server time at noon. Times are minutes.
-        for (date, has_age, took, expected, noon) in [
-            (Some(20), false, 0, true, 20),
-            (Some(-20), false, 0, true, -20),
+        /// Times are minutes after noon, when the request is signed.
+        struct Case {
+            date: Option<i64>,
+            is_cached: bool,
+            replied_at: i64,
+            signs_again: bool,
+            server_time_at_noon: i64,
+        }
+
+        let cases = [
+            Case {
+                date: Some(20),
+                is_cached: false,
+                replied_at: 0,
+                signs_again: true,
+                server_time_at_noon: 20,
+            },
+            Case {
+                date: Some(-20),
+                is_cached: false,
+                replied_at: 0,
+                signs_again: true,
+                server_time_at_noon: -20,
+            },
             // The skew is measured from the midpoint of the request.
-            (Some(20), false, 2, true, 19),
-            (Some(4), false, 0, false, 0),
-            (Some(-4), false, 0, false, 0),
-            (Some(60), true, 0, false, 0),
+            Case {
+                date: Some(20),
+                is_cached: false,
+                replied_at: 2,
+                signs_again: true,
+                server_time_at_noon: 19,
+            },
+            Case {
+                date: Some(4),
+                is_cached: false,
+                replied_at: 0,
+                signs_again: false,
+                server_time_at_noon: 0,
+            },
+            Case {
+                date: Some(-4),
+                is_cached: false,
+                replied_at: 0,
+                signs_again: false,
+                server_time_at_noon: 0,
+            },
+            Case {
+                date: Some(60),
+                is_cached: true,
+                replied_at: 0,
+                signs_again: false,
+                server_time_at_noon: 0,
+            },
             // Too slow to measure the skew, but slow enough to need a new signature.
-            (Some(60), false, 16, true, 0),
-            (None, false, 6, true, 0),
-            (None, false, 0, false, 0),
-        ] {
+            Case {
+                date: Some(60),
+                is_cached: false,
+                replied_at: 16,
+                signs_again: true,
+                server_time_at_noon: 0,
+            },
+            Case {
+                date: None,
+                is_cached: false,
+                replied_at: 6,
+                signs_again: true,
+                server_time_at_noon: 0,
+            },
+            Case {
+                date: None,
+                is_cached: false,
+                replied_at: 0,
+                signs_again: false,
+                server_time_at_noon: 0,
+            },
+        ];
+
+        for case in cases {
             let skew = ClockSkew::default();
-            let out = signed(at(0)).was_out_of_date(&reply(date, has_age), at(took), &skew);
+            let reply = reply(case.date, case.is_cached);
+            let out = signed(at(0)).was_out_of_date(&reply, at(case.replied_at), &skew);
             assert_eq!(
                 (out, skew.apply(at(0))),
-                (expected, at(noon)),
-                "{date:?} {took}"
+                (case.signs_again, at(case.server_time_at_noon)),
+                "{:?} {}",
+                case.date,
+                case.replied_at
             );
         }
     }

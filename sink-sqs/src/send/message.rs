@@ -443,40 +443,123 @@ mod tests {
 
     #[test]
     fn a_fifo_queue_gets_a_group_and_a_deduplication_id_and_a_standard_queue_a_configured_group() {
+        /// The group id and the deduplication id.
+        type Ids<'a> = (Option<&'a str>, Option<&'a str>);
+
+        #[derive(Clone, Copy)]
+        struct Case<'a> {
+            queue_url: &'a str,
+            group: &'a str,
+            tenant: &'a str,
+            source: &'a str,
+            replay_id: Option<&'a str>,
+            expected: Result<Ids<'a>, &'a str>,
+        }
+
         let replay = format!("{ID}:replay:rp-3");
         let longest = format!("{ID}:replay:{}", "r".repeat(84));
         let (source, replay_id) = ("s".repeat(121), "r".repeat(84));
-        let (hook, own) = (("quay-7", "harbor"), "{tenant_id}");
+        let own = "{tenant_id}";
         let (no_group, no_id) = (Err("InvalidGroupId"), Err("InvalidDeduplicationId"));
         let ids = |group, id| Ok((group, id));
         let both = |id| ids(Some("quay-7/harbor"), Some(id));
-        for (queue_url, group, (tenant, source), replay_id, expected) in [
-            (FIFO, "", hook, None, both(ID)),
-            (FIFO, "", hook, Some("rp-3"), both(&replay)),
-            (FIFO, "", hook, Some(&*replay_id), both(&longest)),
-            (STANDARD, "", hook, Some("rp-3"), ids(None, None)),
-            (STANDARD, own, hook, None, ids(Some("quay-7"), None)),
+        let base = Case {
+            queue_url: FIFO,
+            group: "",
+            tenant: "quay-7",
+            source: "harbor",
+            replay_id: None,
+            expected: both(ID),
+        };
+        let cases = [
+            base,
+            Case {
+                queue_url: FIFO,
+                replay_id: Some("rp-3"),
+                expected: both(&replay),
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                replay_id: Some(&*replay_id),
+                expected: both(&longest),
+                ..base
+            },
+            Case {
+                queue_url: STANDARD,
+                replay_id: Some("rp-3"),
+                expected: ids(None, None),
+                ..base
+            },
+            Case {
+                queue_url: STANDARD,
+                group: own,
+                expected: ids(Some("quay-7"), None),
+                ..base
+            },
             // An empty group counts as absent, and a FIFO queue requires one.
-            (STANDARD, own, ("", "harbor"), None, ids(None, None)),
-            (FIFO, own, ("", "harbor"), None, no_group),
-            (FIFO, "", ("quay-7", "two words"), None, no_group),
-            (FIFO, "", ("quay-7x", &source), None, no_group),
-            (FIFO, "", hook, Some("two words"), no_id),
-            (FIFO, "", hook, Some(&longest), no_id),
-            (STANDARD, "", hook, Some("two words"), ids(None, None)),
-        ] {
-            let envelope = Envelope::new(ID.parse().unwrap(), source, 0, "{}").with_tenant(tenant);
-            let ctx = match replay_id {
+            Case {
+                queue_url: STANDARD,
+                group: own,
+                tenant: "",
+                expected: ids(None, None),
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                group: own,
+                tenant: "",
+                expected: no_group,
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                source: "two words",
+                expected: no_group,
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                tenant: "quay-7x",
+                source: &source,
+                expected: no_group,
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                replay_id: Some("two words"),
+                expected: no_id,
+                ..base
+            },
+            Case {
+                queue_url: FIFO,
+                replay_id: Some(&longest),
+                expected: no_id,
+                ..base
+            },
+            Case {
+                queue_url: STANDARD,
+                replay_id: Some("two words"),
+                expected: ids(None, None),
+                ..base
+            },
+        ];
+
+        for case in cases {
+            let envelope =
+                Envelope::new(ID.parse().unwrap(), case.source, 0, "{}").with_tenant(case.tenant);
+            let ctx = match case.replay_id {
                 Some(id) => direct().with_replay_id(id),
                 None => direct(),
             };
-            let found = with_fields(&config(queue_url, group), &envelope, &ctx, |fields| {
+            let config = config(case.queue_url, case.group);
+            let found = with_fields(&config, &envelope, &ctx, |fields| {
                 (fields.group_id, fields.deduplication_id)
             });
             let found = found
                 .as_ref()
                 .map(|(group, id)| (group.as_deref(), id.as_deref()));
-            assert_eq!(found.map_err(|error| error.code()), expected);
+            assert_eq!(found.map_err(|error| error.code()), case.expected);
         }
     }
 

@@ -12,6 +12,14 @@ const A: Option<&str> = Some("A");
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_lets_handlers_finish_and_a_locked_group_continue_while_a_receive_is_open() {
+    struct Case {
+        subscription: Scripted,
+        concurrency: usize,
+        released_after_secs: u32,
+        acked: u64,
+        ended_after_secs: u32,
+    }
+
     let steps = || {
         [Step::Returns(vec![
             ("a1", A),
@@ -20,37 +28,58 @@ async fn a_stop_lets_handlers_finish_and_a_locked_group_continue_while_a_receive
             ("a4", A),
         ])]
     };
-    for (subscription, concurrency, released_after, acked, ended_after) in [
-        (Scripted::ordered(steps()), 4, 20, 3, 23),
-        (Scripted::log(steps()), 4, 1, 1, 19),
+    let cases = [
+        Case {
+            subscription: Scripted::ordered(steps()),
+            concurrency: 4,
+            released_after_secs: 20,
+            acked: 3,
+            ended_after_secs: 23,
+        },
+        Case {
+            subscription: Scripted::log(steps()),
+            concurrency: 4,
+            released_after_secs: 1,
+            acked: 1,
+            ended_after_secs: 19,
+        },
         // The only handler is busy, so no receive is open.
-        (
-            Scripted::ordered([Step::ReturnsAfter(Duration::ZERO, vec![("a", A); 4])]),
-            1,
-            1,
-            1,
-            7,
-        ),
-    ] {
-        let (stop, running) = start(&subscription, settings(concurrency), acks_after(8 * SECOND));
+        Case {
+            subscription: Scripted::ordered([Step::ReturnsAfter(
+                Duration::ZERO,
+                vec![("a", A); 4],
+            )]),
+            concurrency: 1,
+            released_after_secs: 1,
+            acked: 1,
+            ended_after_secs: 7,
+        },
+    ];
+
+    for case in cases {
+        let (stop, running) = start(
+            &case.subscription,
+            settings(case.concurrency),
+            acks_after(8 * SECOND),
+        );
         sleep(SECOND).await;
         let stopped_at = Instant::now();
         stop.by(stopped_at + 60 * SECOND);
 
-        sleep(released_after * SECOND).await;
+        sleep(case.released_after_secs * SECOND).await;
         assert_eq!(
-            subscription.settled(Settlement::Retry).len() as u64,
-            4 - acked
+            case.subscription.settled(Settlement::Retry).len() as u64,
+            4 - case.acked
         );
 
         let report = running.await.unwrap();
         assert_eq!(
             (report.acked, report.given_back, report.abandoned),
-            (acked, 4 - acked, 0)
+            (case.acked, 4 - case.acked, 0)
         );
         assert!(report.is_complete());
-        assert_eq!(stopped_at.elapsed(), ended_after * SECOND);
-        assert_eq!(subscription.record().closed, 1);
+        assert_eq!(stopped_at.elapsed(), case.ended_after_secs * SECOND);
+        assert_eq!(case.subscription.record().closed, 1);
     }
 }
 
