@@ -192,6 +192,17 @@ async fn a_swap_names_the_sources_that_do_not_follow_it() {
 
 /// Each hook goes to two sinks, so the first success already makes the replay's counts add up.
 async fn a_replay_of_hooks_waits_for_each_of_their_deliveries() {
+    struct Case {
+        name: &'static str,
+        secret: &'static str,
+        selected: &'static str,
+        line: &'static str,
+        last_status: u16,
+        exit_code: i32,
+        delivered: u64,
+        dead: u64,
+    }
+
     let (status, requests) = (Arc::new(AtomicU16::new(0)), Arc::new(AtomicUsize::new(0)));
     let (answer, count) = (Arc::clone(&status), Arc::clone(&requests));
     let endpoint = Router::new().fallback(async move || {
@@ -216,21 +227,45 @@ async fn a_replay_of_hooks_waits_for_each_of_their_deliveries() {
         })
     };
     let filtered = "replay --filtered --since 1h";
-    for (name, secret, selected, line, last_status, exit, counts) in [
-        ("a", "github-demo", "none", filtered, 200, 0, [2, 0]),
-        ("b", "github-demo", "none", filtered, 422, 3, [1, 1]),
-        (
-            "c",
-            "mistyped",
-            "delivery-0",
-            "quarantine release",
-            200,
-            0,
-            [2, 0],
-        ),
-    ] {
+    let cases = [
+        Case {
+            name: "a",
+            secret: "github-demo",
+            selected: "none",
+            line: filtered,
+            last_status: 200,
+            exit_code: 0,
+            delivered: 2,
+            dead: 0,
+        },
+        Case {
+            name: "b",
+            secret: "github-demo",
+            selected: "none",
+            line: filtered,
+            last_status: 422,
+            exit_code: 3,
+            delivered: 1,
+            dead: 1,
+        },
+        Case {
+            name: "c",
+            secret: "mistyped",
+            selected: "delivery-0",
+            line: "quarantine release",
+            last_status: 200,
+            exit_code: 0,
+            delivered: 2,
+            dead: 0,
+        },
+    ];
+
+    for case in cases {
+        let Case { name, line, .. } = case;
         let sources = "/v1/tenants/acme/sources";
-        let created = api.post(sources, source(name, secret, selected)).await;
+        let created = api
+            .post(sources, source(name, case.secret, case.selected))
+            .await;
         assert_eq!(created.0, 201, "{}", created.1);
         let id = format!("acme.{name}");
         post(&api.1, &service.url.replace("github", &id), 0).await;
@@ -250,11 +285,15 @@ async fn a_replay_of_hooks_waits_for_each_of_their_deliveries() {
             requests.load(Relaxed) >= 12
         })
         .await;
-        status.store(last_status, Relaxed);
+        status.store(case.last_status, Relaxed);
         let ran = Ran::from(child.unwrap().wait_with_output().await.unwrap());
         let replay = &ran.json_lines()[0];
-        assert_eq!([&replay["delivered"], &replay["dead"]], counts, "{line}");
-        assert_eq!(ran.status, exit, "{line}: {}", ran.stderr);
+        assert_eq!(
+            [&replay["delivered"], &replay["dead"]],
+            [case.delivered, case.dead],
+            "{line}"
+        );
+        assert_eq!(ran.status, case.exit_code, "{line}: {}", ran.stderr);
     }
 }
 
