@@ -117,14 +117,16 @@ pub mod __private {
     pub use crate::message::private_headers::is_private_header;
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
+    pub use crate::plugin::options::problems::nearest;
     pub use crate::plugin::registry::LINKED_SINKS;
     pub use crate::plugin::runtime_thread::is_runtime_thread;
     pub use crate::plugin::schema::mistakes::{unknown_placeholders, warn_of_unset_credentials};
     pub use crate::plugin::schema::redact::is_blank;
-    pub use crate::plugin::schema::{address_identity, credential_templates};
+    pub use crate::plugin::schema::{address_identity, credential_templates, tenant_secrets};
     pub use crate::routes::concurrency::Concurrency;
     pub use crate::routes::delivery_keys::DeliveryKeys;
     pub use crate::routes::force::apply_forced;
     pub use crate::routes::from_table::{build_sample, keeping_sample};
+    pub use crate::routes::table::with_sinks_of_tenant;
     pub use linkme;
 }

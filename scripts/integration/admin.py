@@ -123,7 +123,7 @@ async def check_admin(node: Node) -> None:
     refused = raises(AdminRejectedError, lambda: admin.create_replay({"kind": "x"}))
     assert refused.code == "invalid_filter"
     missing = raises(SourceNotFoundError, lambda: sources.get_source("acme", "billing"))
-    assert missing.body == {"error": "source_not_found"}
+    assert missing.body["error"] == "source_not_found"
     nobody = SourceSpec(sinks=[])
     assert raises(
         SourceInvalidError, lambda: sources.create_source("acme", "bad", nobody)

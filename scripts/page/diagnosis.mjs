@@ -5,7 +5,14 @@ import { createHmac } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MARKUP } from './shop.mjs';
 
-export const DIAGNOSIS = [findWholeValue, editFilter, addSource, explainRejections, findFailingTenant];
+export const DIAGNOSIS = [
+  findWholeValue,
+  editFilter,
+  addFollowingSource,
+  addSource,
+  explainRejections,
+  findFailingTenant,
+];
 
 const SECRET = 'the-signing-secret';
 
@@ -51,6 +58,22 @@ async function editFilter({ page, user, shop, picture, field, see, row, press, c
   await received('/second 4732');
 }
 
+async function addFollowingSource({ user, field, see, row, press, confirm, openView }) {
+  await openView('Sources');
+  await row(/^shop .*orders refunds if/).waitFor();
+  await press('Add a source');
+  await field('Source name').waitFor();
+  await user.type(field('Tenant'), 'acme');
+  await user.type(field('Source name'), 'store');
+  await user.choose(field('Provider'), 'none');
+  await press('Test');
+  await see('The source will use the sinks of acme');
+  await press('Add the source');
+  await see('Source acme.store accepts hooks');
+  await confirm('Close');
+  await row(/^acme\.store .*acme:out/).waitFor();
+}
+
 async function addSource({ page, user, shop, picture, field, see, row, press, confirm, openView }) {
   await openView('Sources');
   await row(/^shop .*orders refunds if .*order\.refunded/).waitFor();
@@ -61,6 +84,7 @@ async function addSource({ page, user, shop, picture, field, see, row, press, co
   await user.choose(field('Provider'), 'slack');
   await user.type(field('Signing secret'), SECRET);
   await picture('source-form');
+  await user.choose(field('Deliver to'), 'own');
   await user.choose(page.getByLabel('Plugin'), 'log');
   await press('Test');
   await see('umbrella.chat.out: ');

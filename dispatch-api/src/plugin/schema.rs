@@ -8,6 +8,7 @@ pub(crate) mod redact;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
@@ -277,6 +278,19 @@ pub fn credential_templates(schema: &OptionsSchema, options: &Value) -> Vec<Stri
     leaves
         .filter(|leaf| leaf.is_tenant_template() && leaf.marks.destination.is_none())
         .map(|leaf| leaf.path)
+        .collect()
+}
+
+/// Returns a digest of each secret that can be a template and so tells tenants apart, such as the
+/// external id of a role, by the path of its option.
+#[must_use]
+pub fn tenant_secrets(schema: &OptionsSchema, options: &Value) -> BTreeMap<String, Fingerprint> {
+    let leaves = schema.leaves(options).into_iter();
+    leaves
+        .filter(|Leaf { marks, .. }| {
+            marks.is_secret && marks.template == Some("tenant") && marks.destination.is_none()
+        })
+        .map(|leaf| (leaf.path.clone(), fingerprint(&[leaf])))
         .collect()
 }
 

@@ -23,7 +23,7 @@ mod slot;
 mod snapshot;
 pub(crate) mod succession;
 mod swap;
-mod table;
+pub(crate) mod table;
 mod target;
 pub(crate) mod telemetry;
 

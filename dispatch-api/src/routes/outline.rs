@@ -14,7 +14,7 @@ use crate::filter::Filter;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RouteOutline {
-    /// `None` for a tenant that uses its sources' sinks.
+    /// `None` for a tenant that uses its sources' sinks, and for a source that uses its tenant's.
     pub sinks: Option<Vec<SinkOutline>>,
     /// The route's sinks are unknown.
     pub is_suspended: bool,
@@ -69,7 +69,8 @@ impl NamedSink {
 impl SourceRoute {
     fn outline(&self) -> RouteOutline {
         RouteOutline {
-            sinks: Some(self.sinks.iter().map(NamedSink::outline).collect()),
+            sinks: (!self.follows_tenant)
+                .then(|| self.sinks.iter().map(NamedSink::outline).collect()),
             is_suspended: self.is_suspended,
             tenant: self.tenant.clone(),
             keeps_sinks: self.keeps_sinks,

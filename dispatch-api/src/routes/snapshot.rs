@@ -156,6 +156,7 @@ impl RouteSnapshot {
             return None;
         }
         let own = tenant_id
+            .or(source.tenant.as_deref().filter(|_| source.follows_tenant))
             .filter(|_| !source.keeps_sinks)
             .and_then(|tenant| self.tenants.get(tenant))
             .filter(|own| !matches!(own, TenantRoute::Shared));
@@ -163,7 +164,9 @@ impl RouteSnapshot {
             source,
             sinks: own.map_or(&*source.sinks, TenantRoute::sinks),
             is_of_tenant: own.is_some(),
-            is_suspended: source.is_suspended || matches!(own, Some(TenantRoute::Suspended)),
+            is_suspended: source.is_suspended
+                || matches!(own, Some(TenantRoute::Suspended))
+                || source.follows_tenant && own.is_none(),
         })
     }
 

@@ -47,6 +47,8 @@ pub(super) struct SourceRoute {
     pub(super) event_type: Vec<Field>,
     /// A tenant's own sinks do not replace those of this source.
     pub(super) keeps_sinks: bool,
+    /// It has no sinks, and is suspended while its only tenant has none either.
+    pub(super) follows_tenant: bool,
     pub(super) tenant: Option<String>,
     pub(super) is_suspended: bool,
     pub(super) admits_any_tenant: bool,
@@ -90,6 +92,7 @@ impl RouteTable {
             forward_headers: Arc::new(forward_headers),
             retry: None,
             keeps_sinks: false,
+            follows_tenant: false,
             tenant: None,
             event_type: Vec::new(),
             is_suspended: false,
@@ -192,6 +195,7 @@ impl RouteTable {
             retry: None,
             event_type: Vec::new(),
             keeps_sinks: true,
+            follows_tenant: false,
             tenant: Some(tenant_id.into()),
             is_suspended: true,
             admits_any_tenant: false,
@@ -261,6 +265,15 @@ impl RouteTable {
         let of_sources = self.sources.values().flat_map(|source| source.sinks.iter());
         of_sources.chain(self.tenants.values().flat_map(TenantRoute::sinks))
     }
+}
+
+/// Makes a source that is in the table, with one tenant and no sinks, use that tenant's own sinks.
+#[must_use]
+pub fn with_sinks_of_tenant(mut table: RouteTable, source_id: &str) -> RouteTable {
+    if let Some(route) = table.sources.get_mut(source_id) {
+        route.follows_tenant = true;
+    }
+    table
 }
 
 /// Sources and tenants to set or remove in one step.

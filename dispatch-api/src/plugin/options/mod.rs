@@ -2,7 +2,7 @@
 
 mod coerce;
 pub(crate) mod ignored;
-mod problems;
+pub(crate) mod problems;
 mod schema;
 #[cfg(test)]
 mod tests;

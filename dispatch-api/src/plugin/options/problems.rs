@@ -214,20 +214,28 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
+const LONGEST_SHOWN: usize = 64;
+
+/// Returns the known word of which `word` is most likely a misspelling.
+pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    // A long text is not a misspelled key, and is costly to compare.
+    if word.len() > LONGEST_SHOWN {
+        return None;
+    }
+    let distance = |name: &str| match name.eq_ignore_ascii_case(word) {
+        true => 0,
+        false => strsim::damerau_levenshtein(name, word),
+    };
+    let distances = known.into_iter().map(|name| (distance(name), name));
+    let close = distances.filter(|(distance, name)| *distance <= 1.max(name.chars().count() / 3));
+    close.min().map(|(_, name)| name)
+}
+
 /// Formats a message that reports `word` as unknown, suggests the closest known word, and lists the
 /// known words.
 pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    const LONGEST_SHOWN: usize = 64;
-
     let known: BTreeSet<&str> = known.into_iter().collect();
-    let is_a_word = word.len() <= LONGEST_SHOWN;
-    let nearest = known
-        .iter()
-        // A long text is not a misspelled key, and is costly to compare.
-        .filter(|_| is_a_word)
-        .map(|name| (strsim::damerau_levenshtein(name, word), *name))
-        .filter(|(distance, name)| *distance <= 1.max(name.chars().count() / 3))
-        .min();
+    let nearest = nearest(word, known.iter().copied());
 
     let known = match known.is_empty() {
         true => "none".to_owned(),
@@ -235,7 +243,7 @@ pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a s
     };
     let word = shown(word, LONGEST_SHOWN);
     match nearest {
-        Some((_, name)) => {
+        Some(name) => {
             format!("unknown {what} `{word}`, did you mean `{name}`? known: {known}")
         }
         None => format!("unknown {what} `{word}`, known: {known}"),

@@ -7,7 +7,9 @@ mod tests;
 
 use std::sync::{Arc, LazyLock};
 
-use dispatch_api::__private::{credential_templates, warn_of_unset_credentials};
+use dispatch_api::__private::{
+    credential_templates, warn_of_unset_credentials, with_sinks_of_tenant,
+};
 use dispatch_api::plugin::{
     BuildError, HostServices, OptionsSchema, Problems, read_options, unknown,
 };
@@ -17,7 +19,9 @@ use serde_json::Value;
 
 pub(crate) use self::sink_list::CONFIGURED;
 use self::sink_list::SinkList;
+pub(crate) use super::routes::NO_EVENT_TYPE;
 use super::routes::{route_source, warn_of_expiry};
+pub(crate) use super::sinks::TenantSecret;
 use super::sinks::{SinkDefinition, kind_of};
 use super::{Definitions, SinkFactory, SinkInfo};
 use crate::ingest::{RawSource, Source};
@@ -40,6 +44,8 @@ pub(crate) struct Compiled {
     pub(crate) sinks: Vec<NamedSink>,
     /// The sinks that it defines itself, without those of the file.
     pub(crate) own_sinks: Vec<SinkInfo>,
+    /// Those of `own_sinks`.
+    pub(crate) secrets: Vec<TenantSecret>,
     /// The definitions of those `sinks` that are templates.
     templates: Vec<SinkDefinition>,
     pub(crate) problems: Problems,
@@ -77,6 +83,12 @@ pub(crate) fn source_id(key: &ConfigKey) -> Option<String> {
     Some(format!("{}.{}", key.tenant, key.source.as_ref()?))
 }
 
+/// Whether a source with this specification uses its tenant's sinks.
+pub(crate) fn follows_tenant(source: &Spec) -> bool {
+    let sinks = source.get("sinks").and_then(Value::as_array);
+    sinks.is_some_and(Vec::is_empty)
+}
+
 pub(crate) fn route_id(key: &ConfigKey) -> RouteId {
     source_id(key).map_or_else(|| RouteId::Tenant(key.tenant.clone()), RouteId::Source)
 }
@@ -88,6 +100,14 @@ impl Definitions {
         self.services.claim_check()?;
         let inline = sink.inline_max_bytes()?.get();
         (inline < self.source_defaults.http.max_body_bytes).then_some(inline)
+    }
+
+    /// The tenants to which the file gives a sink of their own with this secret.
+    pub(crate) fn holders_of(&self, secret: &TenantSecret) -> impl Iterator<Item = &str> {
+        self.sinks.iter().filter_map(move |(name, sink)| {
+            let tenant = self.routes.only_tenant(name)?;
+            sink.secrets_of(tenant).contains(secret).then_some(tenant)
+        })
     }
 
     /// Whether the file sets the sinks of this stored tenant itself.
@@ -167,14 +187,19 @@ impl Compiler {
                 let own_keys = spec.clone().into_iter().filter(|(key, _)| key != "sinks");
                 warn_of_unset_credentials(&SOURCE_SCHEMA, &own_keys.collect(), &mut problems);
                 raw.tenant = Some(key.tenant.clone());
-                let sinks = |has_event_type, problems: &mut Problems| {
-                    list.build(&raw.sinks, has_event_type, problems)
+                let sinks = |has_event_type, problems: &mut Problems| match follows_tenant(spec) {
+                    true => Vec::new(),
+                    false => list.build(&raw.sinks, has_event_type, problems),
                 };
                 let defaults = &self.file.source_defaults;
                 let routed = route_source(&id, &raw, defaults, &mut problems, sinks);
                 let unsigned = list.unsigned.iter().map(String::as_str);
                 warn_of_expiry(routed.expiring_header.as_deref(), unsigned, &mut problems);
-                (routed.route.with_own_sinks(&id), Some(routed.source))
+                let route = match follows_tenant(spec) {
+                    true => with_sinks_of_tenant(routed.route, &id),
+                    false => routed.route.with_own_sinks(&id),
+                };
+                (route, Some(routed.source))
             }
             None => (self.route_tenant(key, spec, &mut list, &mut problems), None),
         };
@@ -189,6 +214,7 @@ impl Compiler {
             source,
             sinks: list.sinks,
             own_sinks: list.own_sinks,
+            secrets: list.secrets,
             templates: list.templates,
             problems,
         }

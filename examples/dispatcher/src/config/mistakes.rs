@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dispatch_api::plugin::{Problem, Problems};
+use dispatch_api::plugin::{Problem, Problems, shown};
 use dispatch_api::value::ValueError;
 use serde_json::{Value, json};
 
@@ -41,6 +41,34 @@ pub(super) fn explain(file: &Value, read: Reader, problems: &mut Problems) {
     }
     for (name, section) in file.as_object().into_iter().flatten() {
         explain_misplaced(section, name, read, problems);
+    }
+    for section in ["sinks", "sources", "tenants"] {
+        explain_dotted_names(&file[section], section, problems);
+    }
+}
+
+/// Finds headers such as `[tenants.acme.com]`, which TOML reads as a table inside `acme`.
+fn explain_dotted_names(tables: &Value, section: &str, problems: &mut Problems) {
+    for (name, table) in tables.as_object().into_iter().flatten() {
+        let members = table
+            .as_object()
+            .filter(|it| it.values().all(Value::is_object));
+        let Some(key) = members.and_then(|members| members.keys().next()) else {
+            continue;
+        };
+
+        // The keys of a sink are not read if it has no `kind`.
+        let path = format!("{section}.{name}");
+        let is_unknown = |it: &Problem| it.path == format!("{path}.{key}") && is_unknown_key(it);
+        let is_name = table[key]["kind"].is_string() || problems.iter().any(is_unknown);
+        if is_name && !SECTIONS.contains(&&**key) {
+            let (name, key) = (shown(name, 64), shown(key, 64));
+            let text = format!(
+                "unknown key `{key}`: if `{name}.{key}` is meant as a name, write `{name}-{key}`, \
+                 because names cannot contain dots"
+            );
+            problems.explain(&path, text);
+        }
     }
 }
 

@@ -20,6 +20,8 @@ use crate::ingest::{HttpSettings, OnUnreadable, RawSource, Source, Sources};
 use crate::routing::{Addresses, File, RenameCache};
 
 pub(super) const NO_SINKS: &str = "name at least one sink";
+pub(crate) const NO_EVENT_TYPE: &str =
+    "tests `event_type`, which these hooks never have; set `event_type` on their source";
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -112,7 +114,11 @@ pub(crate) struct FileRoutes {
 impl FileRoutes {
     /// Whether only the routes of one tenant have this sink.
     pub(super) fn is_of_one_tenant(&self, sink: &str) -> bool {
-        self.owners.get(sink).is_some_and(Option::is_some)
+        self.only_tenant(sink).is_some()
+    }
+
+    pub(super) fn only_tenant(&self, sink: &str) -> Option<&str> {
+        self.owners.get(sink)?.as_deref()
     }
 
     /// Whether any route has this sink.
@@ -347,10 +353,7 @@ pub(super) fn read_filter(
         .map_err(|found| problems.add_all_under("filter", found))
         .ok()?;
     if filter.uses_event_type() && !has_event_type {
-        problems.warn(
-            "filter",
-            "tests `event_type`, which these hooks never have; set `event_type` on their source",
-        );
+        problems.warn("filter", NO_EVENT_TYPE);
     }
     Some(filter)
 }

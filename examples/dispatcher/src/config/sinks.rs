@@ -5,7 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch_api::__private::{
-    DeliveryKeys, address_identity, build_keyed, build_sample, keeping_sample, unknown_placeholders,
+    DeliveryKeys, address_identity, build_keyed, build_sample, keeping_sample, tenant_secrets,
+    unknown_placeholders,
 };
 use dispatch_api::plugin::{
     BuildError, BuiltSink, HostServices, OptionsSchema, Ordering, Problems, Registry, Restrictions,
@@ -35,6 +36,13 @@ pub(super) struct SinkDefinition {
     key: Option<SinkKey>,
     registry: Registry,
     services: HostServices,
+}
+
+/// A secret that must differ between tenants, such as the external id of a role.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TenantSecret {
+    pub(crate) option: String,
+    digest: String,
 }
 
 /// A sink that is ready to be routed.
@@ -204,6 +212,19 @@ impl SinkFactory {
 impl SinkDefinition {
     pub(super) fn schema(&self) -> Option<&OptionsSchema> {
         self.registry.schema(&self.kind)
+    }
+
+    pub(super) fn secrets_of(&self, tenant: &str) -> Vec<TenantSecret> {
+        let Some(schema) = self.schema() else {
+            return Vec::new();
+        };
+        let options = schema.for_tenant(&self.options, tenant).unwrap_or_default();
+        let secrets = tenant_secrets(schema, &options).into_iter();
+        let secrets = secrets.map(|(option, digest)| TenantSecret {
+            option,
+            digest: digest.to_hex(),
+        });
+        secrets.collect()
     }
 
     fn is_unsigned(&self) -> bool {

@@ -3,11 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use dispatch_api::__private::nearest;
+
 use super::quota::{Quota, Quotas};
 use super::source::{Source, is_tenant};
 use crate::model::OverQuota;
 use crate::store::Store;
 use crate::tenant::DEFAULT_TENANT;
+
+/// Bounds the work for each hook with an unknown source.
+const MAX_COMPARED: usize = 100;
 
 /// The webhook sources, the tenants that a URL may name, and the tenants' quotas.
 #[derive(Debug, Default)]
@@ -54,6 +59,14 @@ impl Sources {
 
     pub(crate) fn has(&self, id: &str) -> bool {
         self.read().sources.contains_key(id)
+    }
+
+    /// The source of whose id this is probably a misspelling.
+    pub(crate) fn similar_to(&self, id: &str) -> Option<String> {
+        let table = self.read();
+        let ids = table.sources.keys().take(MAX_COMPARED).map(String::as_str);
+        let similar = nearest(id, ids).filter(|_| !table.sources.contains_key(id));
+        similar.map(str::to_owned)
     }
 
     pub(super) fn has_tenants(&self) -> bool {

@@ -8,12 +8,15 @@ use metrics::gauge;
 use serde_json::Value;
 
 use super::Broken;
-use crate::config::managed::route_id;
+use crate::config::managed::{TenantSecret, follows_tenant, route_id};
 use crate::config::{Config, Definitions, SinkInfo};
 use crate::model::{ConfigKey, ConfigRow, Spec, Stored};
 
 /// One missing sink or plugin can break every tenant at once.
 const MAX_LOGGED: usize = 20;
+
+const AWAITS_SINKS: &str = "sinks: its tenant no longer has sinks, so its hooks are accepted and \
+                            stay pending: run `dispatcher tenants set`, or give the source sinks";
 
 pub(super) struct Catalog {
     pub(super) file: Arc<Definitions>,
@@ -24,6 +27,10 @@ pub(super) struct Catalog {
     broken: BTreeSet<ConfigKey>,
     /// The keys of the entries that refer to a sink by its former name.
     outdated: BTreeSet<ConfigKey>,
+    /// The keys of the sources that follow a tenant without sinks.
+    awaiting_sinks: BTreeSet<ConfigKey>,
+    /// The keys of the entries that have each secret.
+    holders: BTreeMap<TenantSecret, BTreeSet<ConfigKey>>,
 }
 
 /// A stored tenant or source.
@@ -34,6 +41,7 @@ pub(super) struct Entry {
     pub(super) followed: Option<Spec>,
     pub(super) sink_names: Vec<String>,
     pub(super) own_sinks: Vec<SinkInfo>,
+    pub(super) secrets: Vec<TenantSecret>,
     pub(super) warnings: Vec<String>,
     pub(super) error: Option<String>,
 }
@@ -42,6 +50,11 @@ impl Entry {
     /// Whether this entry decides about its route, and not the file.
     pub(super) fn sets_route(&self, key: &ConfigKey, file: &Definitions) -> bool {
         !file.overrides(key) && !self.stored.is_cleared()
+    }
+
+    /// For a source, whether it uses its tenant's sinks.
+    pub(super) fn follows_tenant(&self) -> bool {
+        self.spec().is_some_and(follows_tenant)
     }
 
     pub(super) fn to_row(&self, key: &ConfigKey) -> ConfigRow {
@@ -70,6 +83,8 @@ impl Catalog {
             entries: BTreeMap::new(),
             broken: BTreeSet::new(),
             outdated: BTreeSet::new(),
+            awaiting_sinks: BTreeSet::new(),
+            holders: BTreeMap::new(),
         }
     }
 
@@ -115,20 +130,82 @@ impl Catalog {
         prefixes.into_iter().find(|name| self.has_tenant(name))
     }
 
+    /// The names of the tenant's own sinks.
+    pub(super) fn sinks_of(&self, tenant: &str) -> &[String] {
+        let stored = || Some(&*self.entries.get(&ConfigKey::tenant(tenant))?.sink_names);
+        self.file
+            .routes
+            .sinks_of(tenant)
+            .or_else(stored)
+            .unwrap_or_default()
+    }
+
+    /// A tenant other than this one that has the secret.
+    pub(super) fn other_holder(&self, secret: &TenantSecret, tenant: &str) -> Option<String> {
+        let stored = self.holders.get(secret).into_iter().flatten();
+        let mut holders = stored
+            .map(|key| &*key.tenant)
+            .chain(self.file.holders_of(secret));
+        holders.find(|holder| *holder != tenant).map(str::to_owned)
+    }
+
+    /// Why the deliveries of an entry stay pending.
+    pub(super) fn error_of(&self, key: &ConfigKey) -> Option<String> {
+        let error = self.entries.get(key)?.error.clone();
+        error.or_else(|| {
+            self.awaiting_sinks
+                .contains(key)
+                .then(|| AWAITS_SINKS.to_owned())
+        })
+    }
+
     /// Adds, replaces or, with `None`, removes an entry.
     pub(super) fn set(&mut self, key: ConfigKey, entry: Option<Entry>) {
-        self.broken.remove(&key);
-        self.outdated.remove(&key);
-        for sink in self
-            .entries
-            .remove(&key)
-            .iter()
-            .flat_map(|old| &old.own_sinks)
-        {
-            self.sinks.remove(&sink.name);
+        self.remove(&key);
+        if let Some(entry) = entry {
+            self.insert(key.clone(), entry);
         }
 
-        let Some(entry) = entry else { return };
+        // A broken tenant has its own error.
+        let lacks_sinks = self.sinks_of(&key.tenant).is_empty()
+            && !self.broken.contains(&ConfigKey::tenant(&key.tenant));
+        let affected = match key.source {
+            Some(_) => vec![key],
+            None => Vec::from_iter(self.entries_of(&key.tenant).map(|(key, _)| key.clone())),
+        };
+        for key in affected {
+            match lacks_sinks && self.entries.get(&key).is_some_and(Entry::follows_tenant) {
+                true => self.awaiting_sinks.insert(key),
+                false => self.awaiting_sinks.remove(&key),
+            };
+        }
+    }
+
+    fn remove(&mut self, key: &ConfigKey) {
+        self.broken.remove(key);
+        self.outdated.remove(key);
+        let Some(old) = self.entries.remove(key) else {
+            return;
+        };
+
+        for sink in &old.own_sinks {
+            self.sinks.remove(&sink.name);
+        }
+        for secret in &old.secrets {
+            if let Some(holders) = self.holders.get_mut(secret)
+                && holders.remove(key)
+                && holders.is_empty()
+            {
+                self.holders.remove(secret);
+            }
+        }
+    }
+
+    fn insert(&mut self, key: ConfigKey, entry: Entry) {
+        for secret in &entry.secrets {
+            let holders = self.holders.entry(secret.clone()).or_default();
+            holders.insert(key.clone());
+        }
         for sink in &entry.own_sinks {
             self.sinks.insert(sink.name.clone(), sink.clone());
         }
@@ -162,11 +239,12 @@ impl Catalog {
 
     /// Sorted.
     pub(super) fn broken(&self) -> Vec<Broken> {
-        self.broken_entries()
-            .map(|(key, entry)| Broken {
+        self.broken
+            .union(&self.awaiting_sinks)
+            .map(|key| Broken {
                 tenant: key.tenant.clone(),
                 source: key.source.clone(),
-                error: entry.error.clone().unwrap_or_default(),
+                error: self.error_of(key).unwrap_or_default(),
             })
             .collect()
     }

@@ -182,12 +182,12 @@ impl Live {
             Some(tenant) => catalog.entries_of(tenant).collect(),
             None => catalog.entries().iter().collect(),
         };
-        for (key, entry) in stored {
+        for (key, _) in stored {
             sources.extend(source_id(key).map(|id| Listed {
                 id,
                 managed_by: ManagedBy::Api,
                 owner: Some(key.tenant.clone()),
-                error: entry.error.clone(),
+                error: catalog.error_of(key),
             }));
         }
         sources

@@ -10,7 +10,7 @@ use dispatch_api::routes::TenantRoutes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::ChangeError;
+use super::{ChangeError, Missing, Subject};
 use crate::ingest::{NoEndpoint, Sources};
 
 /// A hook to route. It is not verified, stored or delivered.
@@ -52,17 +52,27 @@ pub(crate) fn explain(
     sample: &Sample,
 ) -> Result<Explanation, ChangeError> {
     let broken = |field| ChangeError::invalid(field, "is broken, so its sinks are unknown");
+    let missing = || {
+        let missing = Missing::new(Subject::Source, &sample.source);
+        match sources.has(&sample.source) {
+            true => missing.with_hint("the one with that name does not serve this tenant"),
+            false => missing.among(sources.similar_to(&sample.source).as_deref()),
+        }
+    };
     let endpoint = match sources.find(sample.tenant.as_deref(), &sample.source) {
         Ok(endpoint) => endpoint,
-        Err(NoEndpoint::Unknown) => return Err(ChangeError::SourceNotFound),
+        Err(NoEndpoint::Unknown) => return Err(missing().into()),
         Err(NoEndpoint::Unavailable) => return Err(broken("source")),
     };
 
     let routed = routes
         .explain(&sample.envelope(endpoint.source.id(), &endpoint.tenant))
-        .ok_or(ChangeError::SourceNotFound)?;
+        .ok_or_else(missing)?;
     if routed.sinks.iter().any(|sink| **sink == *UNROUTED) {
-        return Err(broken("tenant"));
+        return Err(ChangeError::invalid(
+            "tenant",
+            "is broken, or has no sinks for this source",
+        ));
     }
 
     let describe = |sink: &Arc<str>| SinkMatch {

@@ -1,5 +1,6 @@
 //! Writes tenants and sources to the store, and applies the store's changes to this node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dispatch_api::routes::RouteChange;
@@ -169,6 +170,12 @@ impl Writer<'_> {
         let warning =
             other.map(|other| format!("tenant: {}", differs_in_case(&key.tenant, &other)));
         effects.warnings.extend(warning);
+        for secret in BTreeSet::from_iter(&compiled.secrets) {
+            let other = self.live.catalog().other_holder(secret, &key.tenant);
+            let warning = other.map(|other| warnings::of_shared_secret(&secret.option, &other));
+            effects.warnings.extend(warning);
+        }
+
         self.live
             .add_destinations(&mut effects.moves, &compiled.own_sinks);
         Ok(effects)

@@ -12,6 +12,7 @@ mod erasure;
 mod explain;
 mod feed;
 mod file;
+mod missing;
 mod owner;
 mod removal;
 mod sources;
@@ -41,6 +42,7 @@ pub(crate) use self::checks::{check_labelled, check_sinks};
 pub(crate) use self::directory::SourceSummary;
 pub(crate) use self::explain::{Explanation, Sample, explain};
 use self::file::Listener;
+pub(crate) use self::missing::{Missing, Subject};
 use self::owner::Overridden;
 pub(crate) use self::removal::Removal;
 use self::removal::Removals;
@@ -89,10 +91,8 @@ pub(crate) enum ChangeError {
     InvalidTenant,
     #[error(transparent)]
     Invalid(#[from] Problems),
-    #[error("there is no such tenant")]
-    TenantNotFound,
-    #[error("there is no such source, or it does not serve this tenant")]
-    SourceNotFound,
+    #[error(transparent)]
+    NotFound(#[from] Missing),
     #[error("the source already exists")]
     SourceExists,
     #[error("the configuration file defines this tenant; change it there")]

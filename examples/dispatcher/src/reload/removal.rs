@@ -133,7 +133,7 @@ impl Live {
             || self.has_past(tenant).await?
         {
             true => Ok(backlog),
-            false => Err(ChangeError::TenantNotFound),
+            false => Err(self.missing_tenant(tenant).into()),
         }
     }
 

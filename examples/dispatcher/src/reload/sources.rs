@@ -3,12 +3,12 @@
 use dispatch_api::value;
 use serde_json::{Value, json};
 
-use super::catalog::Entry;
+use super::catalog::Catalog;
 use super::feed::Writer;
 use super::{
     ChangeError, Live, SinkCheck, SourceChange, SourceView, check_tenant, detached, warnings,
 };
-use crate::config::managed::{CONFIGURED, Compiled, source_id};
+use crate::config::managed::{CONFIGURED, Compiled, follows_tenant, source_id};
 use crate::config::{redact, restore_sinks};
 use crate::model::{ConfigKey, Expect, Spec};
 use crate::routing::BacklogMove;
@@ -40,7 +40,7 @@ impl Live {
         let catalog = self.catalog();
         let entries = catalog.entries_of(tenant);
         Ok(entries
-            .filter_map(|(key, entry)| self.view(key, entry))
+            .filter_map(|(key, _)| self.view(&catalog, key))
             .collect())
     }
 
@@ -84,7 +84,7 @@ impl Live {
             let writer = live.writer().await?;
             let plan = live.plan_source(&writer, &key, spec, expect).await?;
             let source = live.view_of(&key, plan.spec, plan.compiled.warnings());
-            let mut source = source.ok_or(ChangeError::SourceNotFound)?;
+            let mut source = source.ok_or_else(|| live.missing_source(&key))?;
             source.warnings.extend(plan.consequences);
             Ok::<_, ChangeError>((source, plan.compiled, plan.moves))
         });
@@ -110,7 +110,7 @@ impl Live {
         let mut writer = self.writer().await?;
         let plan = self.plan_source(&writer, &key, spec, expect).await?;
         if !writer.put(&key, &plan.spec, expect).await? {
-            return Err(unmet(expect));
+            return Err(self.unmet(&key, expect));
         }
         let (id, created) = (source_id(&key), expect == Expect::Absent);
         tracing::info!(source = id, created, "stored a source");
@@ -132,7 +132,7 @@ impl Live {
             return Err(ChangeError::SourceExists);
         }
         if is_stored == (expect == Expect::Absent) {
-            return Err(unmet(expect));
+            return Err(self.unmet(key, expect));
         }
 
         let (mut spec, stored) = (for_storage(spec), self.stored_spec(key));
@@ -143,7 +143,16 @@ impl Live {
         }
 
         let compiled = writer.validate(key, &spec).await?;
-        let effects = writer.preview(key, &compiled).await?;
+        let mut bypassed = Vec::new();
+        if follows_tenant(&spec) {
+            self.check_can_follow(&key.tenant).await?;
+        } else {
+            bypassed.extend_from_slice(self.catalog().sinks_of(&key.tenant));
+            bypassed.retain(|name| compiled.sinks.iter().all(|sink| sink.name() != name));
+        }
+
+        let mut effects = writer.preview(key, &compiled).await?;
+        effects.warnings.extend(warnings::of_bypass(&bypassed));
         let verification = stored.and_then(|stored| warnings::of_verification(&stored, &spec));
         let consequences = verification.into_iter().chain(effects.warnings);
         Ok(Plan {
@@ -152,6 +161,24 @@ impl Live {
             compiled,
             moves: effects.moves,
         })
+    }
+
+    /// Rejects a source without sinks unless every node could deliver its hooks.
+    async fn check_can_follow(&self, tenant: &str) -> Result<(), ChangeError> {
+        self.router().refresh().await?;
+        let has_sinks = !self.catalog().sinks_of(tenant).is_empty();
+
+        let cause = if !has_sinks {
+            "name at least one sink, or first give the tenant its own with `dispatcher tenants set`"
+        } else if self.router().state.lacks_sinks(tenant) {
+            "the tenant's sinks are not active yet: finish the rollout, or name at least one sink"
+        } else if !self.router().supports_following().await? {
+            "a node of an earlier release is running, and cannot load a source without sinks: \
+             finish the upgrade, or name at least one sink"
+        } else {
+            return Ok(());
+        };
+        Err(ChangeError::invalid("sinks", cause))
     }
 
     /// The source keeps its own secrets only if nothing but its sinks differs. Otherwise a new
@@ -172,18 +199,23 @@ impl Live {
     }
 
     pub(super) fn find_source(&self, key: &ConfigKey) -> Result<SourceView, ChangeError> {
-        let catalog = self.catalog();
-        let entry = catalog.entries().get(key);
-        entry
-            .and_then(|entry| self.view(key, entry))
-            .ok_or(ChangeError::SourceNotFound)
+        let view = self.view(&self.catalog(), key);
+        view.ok_or_else(|| self.missing_source(key).into())
     }
 
-    /// `None` for the entry of a tenant.
-    fn view(&self, key: &ConfigKey, entry: &Entry) -> Option<SourceView> {
+    fn unmet(&self, key: &ConfigKey, expect: Expect) -> ChangeError {
+        match expect {
+            Expect::Absent => ChangeError::SourceExists,
+            Expect::Present | Expect::Any => self.missing_source(key).into(),
+        }
+    }
+
+    /// `None` unless the catalog has such a source.
+    fn view(&self, catalog: &Catalog, key: &ConfigKey) -> Option<SourceView> {
+        let entry = catalog.entries().get(key)?;
         let spec = entry.spec().cloned().unwrap_or_default();
         Some(SourceView {
-            error: entry.error.clone(),
+            error: catalog.error_of(key),
             ..self.view_of(key, spec, entry.warnings.clone())?
         })
     }
@@ -227,13 +259,6 @@ impl Live {
     }
 }
 
-fn unmet(expect: Expect) -> ChangeError {
-    match expect {
-        Expect::Absent => ChangeError::SourceExists,
-        Expect::Present | Expect::Any => ChangeError::SourceNotFound,
-    }
-}
-
 fn source_key(tenant: &str, name: &str) -> Result<ConfigKey, ChangeError> {
     check_tenant(tenant)?;
     value::name(name).map_err(|error| ChangeError::invalid("name", error))?;
@@ -243,8 +268,12 @@ fn source_key(tenant: &str, name: &str) -> Result<ConfigKey, ChangeError> {
 /// Drops the read-only fields, and writes sinks in the form that clients read.
 fn for_storage(mut spec: Spec) -> Spec {
     spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
-    let sinks = spec.get_mut("sinks").and_then(Value::as_array_mut);
-    for sink in sinks.into_iter().flatten() {
+    let sinks = spec.entry("sinks").or_insert(Value::Null);
+    if sinks.is_null() {
+        *sinks = json!([]);
+    }
+
+    for sink in sinks.as_array_mut().into_iter().flatten() {
         match sink {
             Value::String(name) => *sink = json!({"type": CONFIGURED, "name": name}),
             Value::Object(table) if !table.contains_key("type") => {

@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use super::catalog::Catalog;
 use super::feed::Writer;
-use super::warnings::of_own_sources;
+use super::warnings::{of_followers, of_own_sources};
 use super::{
     ChangeError, Live, ManagedBy, SinkCheck, TenantChange, TenantPage, TenantSummary, TenantView,
     check_tenant, detached,
 };
-use crate::config::managed::Compiled;
+use crate::config::managed::{Compiled, NO_EVENT_TYPE, source_id};
 use crate::config::{redact, restore_sinks};
 use crate::model::{ConfigKey, Expect, Spec};
 
@@ -147,7 +147,7 @@ impl Live {
         if is_paused || self.serves(tenant) || backend.backlog_of(tenant, None).await?.pending > 0 {
             return Ok(is_paused);
         }
-        Err(ChangeError::TenantNotFound)
+        Err(self.missing_tenant(tenant).into())
     }
 
     fn serves(&self, tenant: &str) -> bool {
@@ -177,13 +177,7 @@ impl Live {
 
         let mut warnings = compiled.warnings();
         warnings.extend(effects.warnings);
-        let sinks_of = |spec: &Spec| spec.get("sinks").filter(|it| !it.is_null()).cloned();
-        if sinks_of(&spec) != self.stored_spec(key).and_then(|stored| sinks_of(&stored)) {
-            let catalog = self.catalog();
-            let entries = catalog.entries_of(&key.tenant);
-            let sources = Vec::from_iter(entries.filter_map(|(key, _)| key.source.as_deref()));
-            warnings.extend(of_own_sources(&key.tenant, &sources));
-        }
+        self.review_sources(key, &spec, &mut warnings);
 
         let report = TenantChange {
             tenant: key.tenant.clone(),
@@ -199,6 +193,32 @@ impl Live {
             compiled,
             report,
         })
+    }
+
+    /// Adapts the warnings about a tenant's new sinks to its API-managed sources.
+    fn review_sources(&self, key: &ConfigKey, spec: &Spec, warnings: &mut Vec<String>) {
+        let (mut followers, mut others) = (Vec::new(), Vec::new());
+        for (key, entry) in self.catalog().entries_of(&key.tenant) {
+            match entry.follows_tenant() {
+                true => followers.extend(source_id(key)),
+                false => others.extend(source_id(key)),
+            }
+        }
+
+        // The compiler knows only the sources of the file.
+        let sources = self.sources().load();
+        let mut endpoints = followers.iter().filter_map(|id| sources.get(None, id).ok());
+        if endpoints.any(|it| !it.source.event_type().is_empty()) {
+            warnings.retain(|warning| !warning.ends_with(NO_EVENT_TYPE));
+        }
+
+        let sinks_of = |spec: &Spec| spec.get("sinks").filter(|it| !it.is_null()).cloned();
+        if sinks_of(spec) != self.stored_spec(key).and_then(|stored| sinks_of(&stored)) {
+            warnings.extend(of_own_sources(&others));
+        }
+        if sinks_of(spec).is_none() {
+            warnings.extend(of_followers(&followers));
+        }
     }
 
     fn redacted_sinks(&self, spec: &Spec) -> Option<Vec<Value>> {
@@ -234,10 +254,10 @@ fn summarize(catalog: &Catalog, tenant: &str, paused: bool) -> TenantSummary {
             Some(name) => summary.sources.push(name.clone()),
             None => summary.sinks.extend_from_slice(&entry.sink_names),
         }
-        if let Some(error) = &entry.error {
+        if let Some(error) = catalog.error_of(key) {
             summary.error.get_or_insert_with(|| match &key.source {
                 Some(name) => format!("source {name}: {error}"),
-                None => error.clone(),
+                None => error,
             });
         }
     }

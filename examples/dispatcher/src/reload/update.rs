@@ -55,6 +55,7 @@ impl Update {
             sink_names: sink_names.collect(),
             warnings: compiled.warnings(),
             own_sinks: compiled.own_sinks,
+            secrets: compiled.secrets,
             error: (!errors.is_empty()).then(|| errors.join("; ")),
         };
         Self {

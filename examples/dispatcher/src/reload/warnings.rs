@@ -34,19 +34,49 @@ pub(super) fn of_reuse(moves: &[BacklogMove]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Names the tenant's own sources, which do not follow a change of its sinks.
-pub(super) fn of_own_sources(tenant: &str, sources: &[&str]) -> Option<String> {
+/// Names the tenant's sources that have their own sinks, and so do not follow a change.
+pub(super) fn of_own_sources(ids: &[String]) -> Option<String> {
+    Some(format!(
+        "sinks: these sources keep their sinks, and follow the tenant's only if you remove theirs: {}",
+        listed(ids)?
+    ))
+}
+
+/// Names the sources that a change of their tenant leaves without sinks.
+pub(super) fn of_followers(ids: &[String]) -> Option<String> {
+    Some(format!(
+        "sinks: these sources use the tenant's sinks, so their hooks stay pending until it has \
+         sinks again: {}",
+        listed(ids)?
+    ))
+}
+
+/// Names the sinks of a tenant that one of its sources does not use.
+pub(super) fn of_bypass(sinks: &[String]) -> Option<String> {
+    Some(format!(
+        "sinks: this source's hooks bypass the tenant's own sinks ({}): to use those, give the \
+         source no sinks",
+        listed(sinks)?
+    ))
+}
+
+pub(super) fn of_shared_secret(option: &str, other_tenant: &str) -> String {
+    format!(
+        "sinks: the tenant `{other_tenant}` has the same {option}, so hooks can reach its \
+         destination: check that this definition is for the right tenant, and use a unique value"
+    )
+}
+
+/// `None` if there are no names.
+fn listed(names: &[String]) -> Option<String> {
     const MAX_NAMED: usize = 10;
-    let named = sources.iter().take(MAX_NAMED);
-    let ids = Vec::from_iter(named.map(|name| format!("`{tenant}.{name}`"))).join(", ");
-    let more = if sources.len() > MAX_NAMED {
+    let named = names.iter().take(MAX_NAMED).map(|name| format!("`{name}`"));
+    let more = if names.len() > MAX_NAMED {
         " and others"
     } else {
         ""
     };
-    (!sources.is_empty()).then(|| {
-        format!("sinks: the tenant's own sources keep their sinks until you change each of them: {ids}{more}")
-    })
+    (!names.is_empty()).then(|| Vec::from_iter(named).join(", ") + more)
 }
 
 /// Warns that a tenant's own sink receives references to bodies in the host's storage.

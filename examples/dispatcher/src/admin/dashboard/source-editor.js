@@ -1,5 +1,5 @@
 // @ts-check
-// Creates an API-managed source with its first sink. A dry run precedes the change.
+// Creates an API-managed source, which uses its tenant's sinks or one of its own. A dry run precedes the change.
 
 /** @import { Page, Provider, Source, SourceChange } from './types.js' */
 
@@ -60,27 +60,43 @@ function providerFields(providers) {
   return [field('Provider', select), dependent];
 }
 
+/** The choice between the tenant's sinks and a sink for this source alone. */
+async function routePicker() {
+  const sink = await sinkPicker({ name: 'out' });
+  const select = h(
+    'select',
+    { name: 'sinks' },
+    h('option', { value: 'tenant' }, "The tenant's own sinks"),
+    h('option', { value: 'own' }, 'A sink for this source alone'),
+  );
+  const [dependent, form] = [h('div', null), h('div', null, sink.fields)];
+  const isOwn = () => select.value === 'own';
+  select.onchange = () => (isOwn() ? dependent.append(form) : form.remove());
+  return { fields: [field('Deliver to', select), dependent], read: () => (isOwn() ? [sink.read()] : []) };
+}
+
 /** @param {string} [tenant] The suggested tenant. */
 export async function addSource(tenant) {
-  const [providers, sink] = await Promise.all([get('providers'), sinkPicker({ name: 'out' })]);
+  const [providers, route] = await Promise.all([get('providers'), routePicker()]);
   ask({
     title: 'Add a source',
     fields: [
       field('Tenant', h('input', { ...NAME_INPUT, name: 'tenant', value: tenant }), 'It is created if necessary.'),
       field('Source name', h('input', { ...NAME_INPUT, name: 'name' }), 'It becomes part of the URL.'),
       providerFields(providers.entries),
-      h('h2', null, 'Its sink'),
-      sink.fields,
+      route.fields,
     ],
     go: 'Test',
     async preview(form) {
       const { tenant: owner, provider, ...keys } = Object.fromEntries(new FormData(form));
       const path = `tenants/${encodeURIComponent(String(owner))}/sources`;
-      const body = { ...keys, provider: provider === NO_PROVIDER ? undefined : provider, sinks: [sink.read()] };
+      const body = { ...keys, provider: provider === NO_PROVIDER ? undefined : provider, sinks: route.read() };
       /** @type {SourceChange} */
       const change = await send('POST', path, { query: { dry_run: true }, body });
       const run = async () => showCreated(await send('POST', path, { body }));
-      return { ...confirmation({ ...change, moves: undefined }, 'Add', 'the source'), run };
+      const step = confirmation({ ...change, moves: undefined }, 'Add', 'the source');
+      const follows = !body.sinks.length && h('p', null, `The source will use the sinks of ${owner}, also after a swap.`);
+      return { ...step, text: [follows, step.text], run };
     },
   });
 }

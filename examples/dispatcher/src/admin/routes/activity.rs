@@ -10,6 +10,7 @@ use crate::admin::types::{
 };
 use crate::http::error::ApiError;
 use crate::model::Tenant;
+use crate::reload::{Missing, Subject};
 use crate::status::{REJECTION_WINDOW_MS, advise};
 
 const OUTAGE_WINDOW_MS: i64 = 3 * 24 * 3_600_000;
@@ -49,7 +50,10 @@ pub(super) async fn get_series(
         let sink =
             sink.ok_or_else(|| ApiError::field("sink", "required for the series of a tenant"))?;
         if !operator.live.own_sinks(&tenant.name).contains(sink) {
-            return Err(ApiError::not_found("sink_not_found"));
+            let missing = Missing::new(Subject::Sink, sink);
+            return Err(missing
+                .with_hint("a tenant has a series only for its own sinks")
+                .into());
         }
     }
 

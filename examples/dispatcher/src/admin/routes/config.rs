@@ -7,7 +7,7 @@ use super::{ApiResult, Caller, Context};
 use crate::admin::extract::JsonBody;
 use crate::admin::types::{ErrorBody, Explanation, Identity, List, Plugin, Sample};
 use crate::http::error::ApiError;
-use crate::reload::ChangeError;
+use crate::reload::{ChangeError, Missing, Subject};
 
 /// Get the configuration file
 #[utoipa::path(get, path = "/v1/config", tag = "config", responses(
@@ -68,8 +68,7 @@ impl From<ChangeError> for ApiError {
                 let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
                 Self::field(field.unwrap_or_default(), &lines.join("; "))
             }
-            ChangeError::TenantNotFound => Self::not_found("tenant_not_found"),
-            ChangeError::SourceNotFound => Self::not_found("source_not_found"),
+            ChangeError::NotFound(missing) => missing.into(),
             ChangeError::SourceExists => Self::conflict("source_exists"),
             ChangeError::DefinedInFile => Self::conflict("tenant_read_only")
                 .with_message("the configuration file defines this tenant; change it there"),
@@ -82,5 +81,19 @@ impl From<ChangeError> for ApiError {
                     .with_message("the claim-check store failed; repeat the request")
             }
         }
+    }
+}
+
+impl From<Missing> for ApiError {
+    fn from(missing: Missing) -> Self {
+        let code = match missing.subject {
+            Subject::Hook => "hook_not_found",
+            Subject::Replay => "replay_not_found",
+            Subject::Request => "request_not_found",
+            Subject::Sink => "sink_not_found",
+            Subject::Source => "source_not_found",
+            Subject::Tenant => "tenant_not_found",
+        };
+        Self::not_found(code).with_message(missing.to_string())
     }
 }

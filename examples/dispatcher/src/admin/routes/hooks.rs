@@ -13,6 +13,7 @@ use crate::admin::types::{
 };
 use crate::http::error::ApiError;
 use crate::model::{Addition, HookQuery, Life, Target};
+use crate::reload::{Missing, Subject};
 use crate::routing::Unroutable;
 
 /// List or search hooks
@@ -70,7 +71,7 @@ pub(super) async fn get_hook(
     Path(id): Path<String>,
 ) -> ApiResult<Json<HookRecord>> {
     let hook = find(&operator, &caller, &id).await?;
-    hook.map(Json).ok_or_else(not_found)
+    hook.map(Json).ok_or_else(|| not_found(&id))
 }
 
 /// Download the body of a hook
@@ -83,9 +84,11 @@ pub(super) async fn get_hook_body(
     caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
-    find(&operator, &caller, &id).await?.ok_or_else(not_found)?;
+    find(&operator, &caller, &id)
+        .await?
+        .ok_or_else(|| not_found(&id))?;
     let body = operator.store.backend().body(parse_id(&id)?).await?;
-    body.map(download).ok_or_else(not_found)
+    body.map(download).ok_or_else(|| not_found(&id))
 }
 
 /// Deliver a hook again
@@ -106,11 +109,14 @@ pub(super) async fn resend_hook(
     let hook = parse_id(&id)?;
     let sink = request.sink.as_deref();
     let replay = operator.services.new_envelope_id();
-    let number = store.sequence_number(hook).await?.ok_or_else(not_found)?;
+    let number = store
+        .sequence_number(hook)
+        .await?
+        .ok_or_else(|| not_found(&id))?;
     let tenant = store
         .hook(hook)
         .await?
-        .ok_or_else(not_found)?
+        .ok_or_else(|| not_found(&id))?
         .summary
         .tenant_id;
     let tenant = tenant.unwrap_or_default();
@@ -129,7 +135,11 @@ pub(super) async fn resend_hook(
     store.router().follow_requeued(&[number]).await;
 
     tracing::info!(%hook, %replay, "resending a hook");
-    store.hook(hook).await?.map(Json).ok_or_else(not_found)
+    store
+        .hook(hook)
+        .await?
+        .map(Json)
+        .ok_or_else(|| not_found(&id))
 }
 
 /// The sinks that select a stored hook now.
@@ -140,7 +150,10 @@ async fn route_again(
     only: Option<&str>,
 ) -> ApiResult<Vec<Target>> {
     let store = operator.store.backend();
-    let hook = store.envelope(id).await?.ok_or_else(not_found)?;
+    let hook = store
+        .envelope(id)
+        .await?
+        .ok_or_else(|| not_found(&id.to_string()))?;
     let targets = store.router().route_again(number, &hook, only);
     targets.map_err(|cause| match cause {
         Unroutable::NoRoute if only.is_some() => unroutable(Unroutable::NoSink),
@@ -155,8 +168,12 @@ fn unroutable(cause: Unroutable) -> ApiError {
         ),
         Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found")
             .with_message("the hook's tenant was removed with its own sinks; configure it again"),
-        Unroutable::NoRoute => ApiError::not_found("source_not_found"),
-        Unroutable::NoSink => ApiError::not_found("sink_not_found"),
+        Unroutable::NoRoute => ApiError::not_found("source_not_found").with_message(
+            "the hook's source was removed; configure it again, or start a replay with `to`",
+        ),
+        Unroutable::NoSink => ApiError::not_found("sink_not_found").with_message(
+            "the hook's route has no such sink; to reach another sink, start a replay with `to`",
+        ),
         Unroutable::Filtered => ApiError::conflict("hook_filtered")
             .with_message("the current filters do not select this hook"),
     }
@@ -191,9 +208,9 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Optio
 }
 
 fn parse_id(id: &str) -> ApiResult<EnvelopeId> {
-    id.parse().map_err(|_| not_found())
+    id.parse().map_err(|_| not_found(id))
 }
 
-fn not_found() -> ApiError {
-    ApiError::not_found("hook_not_found")
+fn not_found(id: &str) -> ApiError {
+    Missing::new(Subject::Hook, id).into()
 }

@@ -13,6 +13,7 @@ use crate::admin::types::{
 use crate::http::error::ApiError;
 use crate::ingest::body_holds_token;
 use crate::model::{Order, QuarantinedRequest};
+use crate::reload::{Missing, Subject};
 
 const DEFAULT_DISCARD_LIMIT: usize = 1_000;
 const MAX_DISCARD_LIMIT: usize = 10_000;
@@ -90,7 +91,7 @@ pub(super) async fn discard_quarantined(
 }
 
 async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<QuarantinedRequest> {
-    let not_found = || ApiError::not_found("request_not_found");
+    let not_found = || ApiError::from(Missing::new(Subject::Request, id));
     let id = id.parse().map_err(|_| not_found())?;
     let request = operator.store.backend().quarantined(id).await?;
     let is_visible = |QuarantinedRequest { entry, .. }: &QuarantinedRequest| {

@@ -13,6 +13,7 @@ use crate::admin::types::{
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
 use crate::model::{Filter, Lives as _, NewReplay, ReplayChange, ReplayStart, Tenant};
+use crate::reload::{Missing, Subject};
 
 const DEFAULT_RATE: i64 = 1_000;
 const DEFAULT_MAX_LAG_MS: i64 = 2_000;
@@ -116,7 +117,7 @@ async fn read_directed(
             ));
         }
     } else if operator.live.sink(&options.to).is_none() {
-        return Err(ApiError::not_found("sink_not_found"));
+        return Err(operator.live.missing_sink(&options.to).into());
     }
 
     // For the count. The replay itself examines each hook's tenant.
@@ -203,7 +204,7 @@ pub(super) async fn get_replay(
 ) -> ApiResult<Json<Replay>> {
     let replay = operator.store.backend().replay(&id).await?;
     let replay = replay.filter(|replay| is_visible(&operator, &caller, replay));
-    replay.map(Json).ok_or_else(not_found)
+    replay.map(Json).ok_or_else(|| not_found(&id))
 }
 
 /// Pause, resume or cancel a replay, or change its rate
@@ -219,7 +220,7 @@ pub(super) async fn update_replay(
     JsonBody(patch): JsonBody<ReplayPatch>,
 ) -> ApiResult<Json<Replay>> {
     let store = operator.store.backend();
-    let replay = store.replay(&id).await?.ok_or_else(not_found)?;
+    let replay = store.replay(&id).await?.ok_or_else(|| not_found(&id))?;
     check_kind(&caller, replay.kind)?;
     if replay.state.is_finished() {
         return Err(ApiError::conflict("replay_finished"));
@@ -230,9 +231,9 @@ pub(super) async fn update_replay(
         max_lag_ms: patch.max_lag_ms,
     };
     let updated = store.update_replay(&id, change).await?;
-    updated.map(Json).ok_or_else(not_found)
+    updated.map(Json).ok_or_else(|| not_found(&id))
 }
 
-fn not_found() -> ApiError {
-    ApiError::not_found("replay_not_found")
+fn not_found(id: &str) -> ApiError {
+    Missing::new(Subject::Replay, id).into()
 }

@@ -215,5 +215,5 @@ pub(super) async fn list_blocked_keys(
 
 async fn find(operator: &Operator, name: &str) -> ApiResult<SinkStatus> {
     let sink = operator.inspector.sink_status(name).await?;
-    sink.ok_or_else(|| ApiError::not_found("sink_not_found"))
+    sink.ok_or_else(|| operator.live.missing_sink(name).into())
 }

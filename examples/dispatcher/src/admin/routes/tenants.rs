@@ -56,7 +56,14 @@ pub(super) async fn get_tenant_sinks(
     Path(tenant): Path<String>,
 ) -> ApiResult<Json<TenantView>> {
     caller.check_tenant(&tenant)?;
-    Ok(Json(operator.live.tenant(&tenant).await?))
+    let mut view = operator.live.tenant(&tenant).await;
+    if let Err(ChangeError::NotFound(missing)) = &mut view
+        && caller.tenants().is_some()
+    {
+        // A customer must not learn the names of others.
+        missing.hint = None;
+    }
+    Ok(Json(view?))
 }
 
 /// Replace a tenant's sinks

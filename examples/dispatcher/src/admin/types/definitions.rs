@@ -48,11 +48,16 @@ impl PartialSchema for SourceDefinition {
         let name = described(Type::String, name).pattern(Some("^[A-Za-z0-9_-]{1,64}$"));
         let keep = "Keeps the stored secrets of each sink that is sent as it was read, apart from its \
                     filter and delivery options, and those of the source if only its sinks differ.";
+        let sinks = sinks()
+            .min_items(None)
+            .schema_type(SchemaType::from_iter([Type::Array, Type::Null]))
+            .description(Some(
+                "Without any, the source uses its tenant's own sinks, which must exist.",
+            ));
         described(Type::Object, source)
             .property("name", name)
-            .property("sinks", sinks())
+            .property("sinks", sinks)
             .property("keep_unchanged", described(Type::Boolean, keep))
-            .required("sinks")
             .into()
     }
 }

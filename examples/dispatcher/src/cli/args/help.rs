@@ -57,7 +57,7 @@ dispatcher quarantine show 0199f3a0-4c11-7b2e-9d10-6f2a7c55e901 --body
 dispatcher quarantine release --source github
 dispatcher quarantine discard --until 7d
 dispatcher sources --tenant acme
-DISPATCHER_SECRET=whsec_test dispatcher source create acme billing --provider stripe --sink main
+DISPATCHER_SECRET=whsec_test dispatcher source create acme billing --provider stripe
 dispatcher source create acme shop --file shop.json --dry-run
 dispatcher source show acme billing
 dispatcher source delete acme billing --dead-letter

@@ -43,15 +43,13 @@ pub(crate) struct SourceName {
 }
 
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("route").required(true).multiple(true)
-    .args(["sinks", "to", "file"]))]
 pub(crate) struct NewSourceArgs {
     #[command(flatten)]
     pub(crate) source: SourceName,
     /// Verify hooks as this provider signs them
     #[arg(long, value_name = "NAME")]
     pub(crate) provider: Option<String>,
-    /// Deliver to this sink of the configuration file; may be repeated
+    /// Deliver to this sink of the configuration file, not to the tenant's sinks; may be repeated
     #[arg(long = "sink", value_name = "NAME")]
     pub(crate) sinks: Vec<String>,
     /// Deliver to this HTTP endpoint; DISPATCHER_SINK_SECRET signs the requests

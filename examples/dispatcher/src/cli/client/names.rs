@@ -10,6 +10,7 @@ use crate::admin::types::{
     DeleteTenant, DryRun, Filtered, HookFilter, HookRecord, Page, PendingDeliveries,
 };
 use crate::cli::args::operate::{Operate, QuarantineCommand};
+use crate::reload::{Missing, Subject};
 
 /// The source and tenant by which a command filters.
 #[derive(Default)]
@@ -49,8 +50,9 @@ pub(super) async fn is_hook(api: &Api, id: &str) -> Result<bool> {
 
 pub(super) async fn check_sink(api: &Api, sink: Option<&str>) -> Result<()> {
     if let Some(sink) = sink {
-        let is_known = exists(api, &["sinks", sink]).await?;
-        ensure!(is_known, "--sink: there is no sink named `{sink}`");
+        let response = api.get(&["sinks", sink]).bytes().await;
+        let cause = cause_of(&response, Subject::Sink, sink);
+        ensure!(is_found(response)?, "--sink: {cause}");
     }
     Ok(())
 }
@@ -66,10 +68,9 @@ pub(super) async fn check_source(api: &Api, source: Option<&str>) -> Result<()> 
     if !is_known && let Some((tenant, name)) = source.split_once('.') {
         is_known = exists(api, &["tenants", tenant, "sources", name]).await?;
     }
-    ensure!(
-        is_known,
-        "--source: there is no source named `{source}`; `dispatcher sources` lists them"
-    );
+    let in_file = config["sources"].as_object().into_iter().flatten();
+    let missing = Missing::new(Subject::Source, source).among(in_file.map(|(id, _)| &**id));
+    ensure!(is_known, "--source: {missing}");
     Ok(())
 }
 
@@ -77,7 +78,9 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
     let Some(tenant) = tenant else {
         return Ok(());
     };
-    if tenant == "default" || exists(api, &["tenants", tenant, "sinks"]).await? {
+    let response = api.get(&["tenants", tenant, "sinks"]).bytes().await;
+    let cause = cause_of(&response, Subject::Tenant, tenant);
+    if tenant == "default" || is_found(response)? {
         return Ok(());
     }
 
@@ -89,7 +92,7 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
     let hooks: Option<Page<HookRecord>> = if_permitted(api.list("hooks", &filter, None, 1).await)?;
     ensure!(
         hooks.is_none_or(|hooks| !hooks.entries.is_empty()),
-        "--tenant: there is no tenant named `{tenant}`"
+        "--tenant: {cause}"
     );
     Ok(())
 }
@@ -109,6 +112,13 @@ pub(super) async fn can_be_deleted(api: &Api, tenant: &str) -> Result<bool> {
 
 async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
     is_found(api.get(segments).bytes().await)
+}
+
+/// Describes a missing name, with the server's suggestion if it has one.
+fn cause_of<T>(response: &Result<T>, subject: Subject, name: &str) -> String {
+    let error = response.as_ref().err();
+    let message = error.and_then(|it| it.downcast_ref::<Rejection>()?.body.message.clone());
+    message.unwrap_or_else(|| Missing::new(subject, name).to_string())
 }
 
 fn is_found<T>(response: Result<T>) -> Result<bool> {

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use dispatch_api::SinkError;
 use dispatch_api::dispatch::{DueDelivery, Stop};
 use dispatch_api::plugin::{HostServices, Problems, shown};
-use dispatch_api::routes::{Routed, TenantRoutes, no_route};
+use dispatch_api::routes::{Routed, TenantRoutes};
 use indicatif::ProgressBar;
 
 use super::diagnostics::{Diagnostics, Location};
@@ -194,7 +194,7 @@ impl Intake {
     ) -> Result<Routed, SinkError> {
         let key_fields = source.map_or(&[][..], Source::key_fields);
         let routed = self.routes.route_with_key(&hook.envelope, key_fields);
-        let mut routed = routed.ok_or_else(|| no_route(hook.envelope.source_id()))?;
+        let mut routed = routed.ok_or_else(|| tenants.no_route(hook.envelope.source_id()))?;
         tenants.check_tenant(&hook.envelope, source)?;
         if let Some(only) = hook.only_sink.as_deref() {
             let is_only = |sink: &Arc<str>| &**sink == only;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use dispatch_api::plugin::shown;
-use dispatch_api::routes::{RouteId, TenantRoutes};
+use dispatch_api::routes::{RouteId, TenantRoutes, no_route};
 use dispatch_api::{Envelope, SinkError};
 
 use crate::config::managed::{Compiler, source_id};
@@ -119,6 +119,16 @@ impl Tenants {
 
     pub(super) fn source(&self, hook: &Envelope) -> Option<Arc<Source>> {
         Some(self.sources.get(None, hook.source_id()).ok()?.source)
+    }
+
+    pub(super) fn no_route(&self, source: &str) -> SinkError {
+        let Some(similar) = self.sources.similar_to(source) else {
+            return no_route(source);
+        };
+        let source = shown(source, 64);
+        let text =
+            format!("there is no source `{source}`: write `{similar}`, or add [sources.{source}]");
+        SinkError::config("NoRoute", text)
     }
 
     /// The tenant that a hook which names none must get, because its route or its key depend on it.

@@ -3,7 +3,7 @@
 //! Metrics and earlier stores refer to sinks by name, so the naming rules must stay stable. A tenant's
 //! sink is `TENANT:NAME` and a source's is `TENANT.SOURCE.NAME`. No part can contain a separator.
 
-use dispatch_api::__private::warn_of_unset_credentials;
+use dispatch_api::__private::{nearest, warn_of_unset_credentials};
 use dispatch_api::filter::Filter;
 use dispatch_api::plugin::{HostServices, Problems, Registry, legacy_sink_name, shown, unknown};
 use dispatch_api::routes::NamedSink;
@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::{Compiler, source_id};
 use crate::config::routes::{NO_SINKS, read_filter, warn_if_volatile, with_filter};
-use crate::config::sinks::{SinkDefinition, kind_of};
+use crate::config::sinks::{SinkDefinition, TenantSecret, kind_of};
 use crate::config::{SinkInfo, under};
 use crate::model::ConfigKey;
 
@@ -26,6 +26,7 @@ pub(super) struct SinkList<'a> {
     prefix: String,
     pub(super) sinks: Vec<NamedSink>,
     pub(super) own_sinks: Vec<SinkInfo>,
+    pub(super) secrets: Vec<TenantSecret>,
     pub(super) templates: Vec<SinkDefinition>,
     /// The names of the sinks that could sign their requests, but do not.
     pub(super) unsigned: Vec<String>,
@@ -61,6 +62,7 @@ impl<'a> SinkList<'a> {
             prefix,
             sinks: Vec::new(),
             own_sinks: Vec::new(),
+            secrets: Vec::new(),
             templates: Vec::new(),
             unsigned: Vec::new(),
             durable: Vec::new(),
@@ -186,6 +188,7 @@ impl<'a> SinkList<'a> {
         let mut problems = Problems::new();
         let sink = if let Some(mut definition) = entry.definition {
             definition.name = entry.name;
+            self.secrets.extend(definition.secrets_of(&self.key.tenant));
             let built = factory.build(&definition, &mut problems);
             self.templates
                 .extend(built.is_template.then(|| definition.clone()));
@@ -203,10 +206,18 @@ impl<'a> SinkList<'a> {
             self.durable.push(built.info.durable);
             built.sink
         } else {
+            let is_of_tenant = entry.name.starts_with(&format!("{}:", self.key.tenant));
+            let hint = match nearest(&entry.name, file.sinks.keys().map(String::as_str)) {
+                _ if is_of_tenant && self.key.source.is_some() => {
+                    "; to use the tenant's sinks, name none".to_owned()
+                }
+                Some(similar) => format!("; the closest name is `{similar}`"),
+                None => String::new(),
+            };
             let name = shown(&entry.name, 200);
             problems.add(
                 "name",
-                format!("the configuration file has no sink `{name}`"),
+                format!("the configuration file has no sink `{name}`{hint}"),
             );
             self.durable.push(None);
             NamedSink::unavailable(entry.name)

@@ -166,6 +166,11 @@ impl RouterState {
         self.view().active.table.tenant(tenant).since != 0
     }
 
+    /// Whether the active routes give this tenant no sinks of its own.
+    pub(crate) fn lacks_sinks(&self, tenant: &str) -> bool {
+        self.view().routes().tenant(tenant).sinks().is_empty()
+    }
+
     /// Whether a request that arrived at this time was meant for the own sinks of a tenant that has
     /// been removed since.
     pub(crate) fn has_lost_sinks(&self, source: &str, tenant: &str, arrived_at: i64) -> bool {

@@ -56,6 +56,13 @@ impl Router<'_> {
         matches!(admission, Admission::AwaitRoute | Admission::AwaitTenant)
     }
 
+    /// Whether every `serve` node can load a source that follows its tenant.
+    pub(crate) async fn supports_following(self) -> Result<bool> {
+        let peers = self.db.peers().await?;
+        let is_supported = peers.voters().all(|peer| peer.presence.supports_following);
+        Ok(is_supported && !self.db.has_previous_release().await?)
+    }
+
     async fn awaiting_canary(self) -> Result<Vec<HeldLane>> {
         let held = |Lane { sink, tenant }| {
             let trial = sink.as_trial().filter(|trial| {

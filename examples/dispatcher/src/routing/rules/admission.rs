@@ -56,7 +56,8 @@ impl View {
 
     pub(crate) fn admission(&self, source: &str, tenant: &str) -> Admission {
         let (stored, own) = self.both(source, tenant);
-        if stored.is_suspended() || own.is_suspended() {
+        let never_had_sinks = stored.awaits_sinks() && stored.sinks().is_empty();
+        if stored.is_suspended() || own.is_suspended() || never_had_sinks {
             return Admission::Defer;
         }
 

@@ -25,6 +25,8 @@ pub(crate) enum Role {
 pub(crate) struct Presence {
     /// The version of the program.
     pub(crate) program: String,
+    /// It can load a source that follows its tenant. Releases up to 0.1.3 leave this out.
+    pub(crate) supports_following: bool,
     /// Lets an operator find the node.
     pub(crate) process: String,
     pub(crate) has_vote: bool,

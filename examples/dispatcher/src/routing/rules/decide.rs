@@ -24,6 +24,11 @@
 //! sent. Hooks that were accepted for its own sinks never go to other sinks: they are dead-lettered
 //! as `TenantRemoved`, even when they are replayed. Requests that were quarantined while it had its
 //! own sinks are not released. An empty `[tenants.NAME]` returns the tenant to the shared route.
+//!
+//! # Sources that follow their tenant
+//!
+//! An API-managed source without sinks uses its tenant's own. If the tenant loses those, the source's
+//! pending and new hooks wait at them. They are one backlog, which moves in order to the next sinks.
 
 use dispatch_api::routes::{no_route, route_removed, tenant_removed};
 use dispatch_api::{Envelope, SinkError};
@@ -505,6 +510,7 @@ impl View {
         let sender = own.route()?.named(self.lane_name(sink, tenant)?)?;
 
         let may_send = match stored.member(sink) {
+            _ if stored.awaits_sinks() => false,
             Some(stored) => {
                 self.is_by_name() || self.shares_lane(sender, stored) && !self.abstains_from(sink)
             }

@@ -66,7 +66,7 @@ impl View {
         {
             return Some(self.place_by_own(&chosen));
         }
-        if own.is_suspended() {
+        if own.is_suspended() || own.awaits_sinks() {
             // An unrouted hook would be overtaken by those that a working node receives later.
             return Some(match stored.stands_in_for(own) {
                 true => self.route(hook).0,

@@ -67,6 +67,8 @@ impl Plan {
             plan.routes.set(id, Arc::new(new));
         }
 
+        plan.copy_sinks_to_followers(active, wanted, now);
+
         let (mut transfers, mut late_transfers) = (BTreeSet::new(), BTreeSet::new());
         if wanted.contains_key(&catalog_id()) {
             transfers.extend(plan.transfers_outside_routes(active));
@@ -80,6 +82,35 @@ impl Plan {
             transfers,
             late_transfers,
             ..plan
+        }
+    }
+
+    /// Records the sinks of each changed tenant in the sources that follow it, or begin to.
+    fn copy_sinks_to_followers(&mut self, active: &Active, wanted: &Wanted, now: i64) {
+        let mut sources = BTreeSet::new();
+        for id in wanted.keys() {
+            match id {
+                RouteId::Source(source) => _ = sources.insert(source),
+                RouteId::Tenant(tenant) => sources.extend(active.table.replaceable_sources(tenant)),
+            }
+        }
+
+        for source in sources {
+            let (old, routes) = (active.table.source(source), self.after(active));
+            let Some(tenant) = routes.source(source).followed_tenant() else {
+                continue;
+            };
+            let members = match routes.tenant(tenant).sinks() {
+                [] => old.members.clone(),
+                sinks => sinks.to_vec(),
+            };
+            let new = Route {
+                members,
+                ..Route::clone(routes.source(source))
+            };
+            let new = advance(old, new, active.epoch.number + 1, now);
+            self.routes
+                .set(&RouteId::Source(source.clone()), Arc::new(new));
         }
     }
 
@@ -404,7 +435,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64, now: i64) -> Route {
         .eq(new.members.iter().map(|sink| &sink.id));
     new.changed = if has_same_sinks { old.changed } else { epoch };
 
-    if !new.is_in_use() {
+    if !new.is_in_use() && new.followed_tenant().is_none() {
         // A filter may quote the data of a tenant that is being erased.
         let last = old.members.iter().map(|member| Member {
             filter: None,
@@ -413,7 +444,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64, now: i64) -> Route {
         new.members = last.collect();
         new.formers.clone_from(&old.formers);
         new.used_until = old.is_in_use().then_some(now).or(old.used_until);
-        new.source.keeps_sinks = old.source.keeps_sinks;
+        new.source.keeps_sinks = old.source.keeps_sinks || old.followed_tenant().is_some();
         new.source.tenant.clone_from(&old.source.tenant);
         // A replay can still send its hooks through the filter of another sink.
         new.source.event_type.clone_from(&old.source.event_type);

@@ -109,6 +109,7 @@ impl View {
         let awaited = recent.filter(|tenant| !self.active.table.tenant(tenant).exists());
         Presence {
             program: env!("CARGO_PKG_VERSION").to_owned(),
+            supports_following: true,
             process: PROCESS.clone(),
             has_vote: identity.role == Role::Serve,
             version: identity.version,

@@ -50,7 +50,7 @@ pub(crate) trait Routes {
             tenant: if source.source.keeps_sinks {
                 &ABSENT
             } else {
-                self.tenant(tenant)
+                self.tenant(source.followed_tenant().unwrap_or(tenant))
             },
             is_served: source.exists()
                 && (tenant.is_empty() || only_tenant.is_none_or(|only| only == tenant)),
@@ -162,7 +162,7 @@ impl<'a> Resolved<'a> {
     }
 
     pub(crate) fn sinks(self) -> &'a [Member] {
-        self.route().map_or(&[], Route::sinks)
+        self.route().map_or(&[], |route| &route.members)
     }
 
     pub(crate) fn member(self, id: &SinkId) -> Option<&'a Member> {
@@ -178,10 +178,19 @@ impl<'a> Resolved<'a> {
         self.is_served && [self.source.state, self.tenant.state].contains(&State::Suspended)
     }
 
+    fn follows_tenant(self) -> bool {
+        self.source.followed_tenant().is_some()
+    }
+
+    /// Whether the source follows a tenant that has no sinks. Its hooks then wait at the last ones.
+    pub(crate) fn awaits_sinks(self) -> bool {
+        self.is_served && self.follows_tenant() && !self.tenant.is_in_use()
+    }
+
     /// Whether `self`, the stored routes, have a working version of a node's suspended ones.
     pub(crate) fn stands_in_for(self, own: Self) -> bool {
         let has_tenant = own.tenant.state != State::Suspended || self.tenant.is_in_use();
-        has_tenant && !self.sinks().is_empty()
+        (has_tenant || self.follows_tenant()) && !self.sinks().is_empty()
     }
 
     /// Whether a node with these routes accepts requests for this tenant at the source.
@@ -205,10 +214,11 @@ impl<'a> Resolved<'a> {
                 .all(|(own, other)| own.is_defined_as(other))
     }
 
-    /// Whether the tenant had sinks of its own, and has been removed.
+    /// Whether the tenant had sinks of its own, and has been removed. A source that follows it
+    /// [awaits sinks](Self::awaits_sinks) instead.
     pub(crate) fn has_lost_tenant(self) -> bool {
         let had_sinks = !self.tenant.members.is_empty() || !self.tenant.formers.is_empty();
-        had_sinks && !self.tenant.exists()
+        had_sinks && !self.tenant.exists() && !self.follows_tenant()
     }
 
     /// Whether a new hook would have gone to its tenant's own sinks, had the tenant not been removed.
@@ -233,6 +243,15 @@ impl<'a> Resolved<'a> {
 
     /// Follows a sink from the list that lost it last, which is the source's or the tenant's.
     pub(crate) fn lineage(self, id: &SinkId) -> Option<Lineage> {
+        // The source's copy has the whole history, unless release 0.1.3 has changed the tenant.
+        if self.follows_tenant()
+            && !self.tenant.members.is_empty()
+            && self.source.members == self.sinks()
+        {
+            let tenant = &ABSENT;
+            return Self { tenant, ..self }.lineage(id);
+        }
+
         let current = self.route();
         let candidates = [(self.source, false), (self.tenant, true)].into_iter();
         let candidates = candidates.filter_map(|(list, is_of_tenant)| {

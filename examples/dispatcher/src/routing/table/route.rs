@@ -20,7 +20,8 @@ use crate::model::SinkId;
 #[serde(default)]
 pub(crate) struct Route {
     pub(crate) state: State,
-    /// In the states `Shared` and `Removed`, the last sinks that it had.
+    /// In the states `Shared` and `Removed`, the last sinks that it had. A source that follows its
+    /// tenant has a copy of the tenant's last sinks, so that its history has no gaps.
     pub(crate) members: Vec<Member>,
     pub(crate) source: SourceOptions,
     /// The admin API defines it, not the file.
@@ -52,7 +53,7 @@ pub(crate) type Addresses = BTreeMap<String, String>;
 pub(crate) enum State {
     /// Hooks go to its members.
     Own,
-    /// A tenant that uses its sources' sinks.
+    /// A tenant that uses its sources' sinks, or a source that uses its tenant's.
     Shared,
     /// Its definition cannot be read, so no hook can be routed by it.
     Suspended,
@@ -209,6 +210,12 @@ impl Route {
     /// Whether deliveries belong at its members.
     pub(crate) fn is_in_use(&self) -> bool {
         matches!(self.state, State::Own | State::Suspended)
+    }
+
+    /// The tenant whose sinks it uses, if it is a source without sinks of its own.
+    pub(crate) fn followed_tenant(&self) -> Option<&str> {
+        let tenant = self.source.tenant.as_deref();
+        tenant.filter(|_| self.state == State::Shared)
     }
 
     /// Its members, if it is in use.

@@ -27,7 +27,7 @@ async fn a_failed_command_names_the_cause() {
         ("wrong", "hooks", 1, "rejected the token"),
         (&format!("{CANARY}\n"), "hooks", 0, "nothing matches"),
         (CANARY, "hooks --state daed", 1, "--state"),
-        (CANARY, "pause mian", 1, "sink not found"),
+        (CANARY, "pause mian", 1, "did you mean `main`?"),
         (CANARY, "replay --sink mian", 1, "no sink named `mian`"),
         (CANARY, "replay --source gihub", 1, "no source named"),
         (CANARY, "replay --tenant amce", 1, "no tenant named"),
@@ -185,7 +185,7 @@ async fn a_swap_names_the_sources_that_do_not_follow_it() {
     ] {
         let line = format!("tenants set {tenant} {}{flag}", file.display());
         let stderr = api.command(&line, 0).await.stderr;
-        let warning = "keep their sinks until you change each of them: `acme.billing`";
+        let warning = "follow the tenant's only if you remove theirs: `acme.billing`";
         assert_eq!(stderr.contains(warning), is_named, "{line}: {stderr}");
     }
 }

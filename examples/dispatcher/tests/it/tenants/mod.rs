@@ -4,6 +4,7 @@ mod broken;
 mod changes;
 mod embedder;
 mod fixture;
+mod following;
 mod mistakes;
 mod notifications;
 mod order;
