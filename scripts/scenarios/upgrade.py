@@ -7,6 +7,9 @@ Fails if a hook is lost or reaches the FIFO queue out of order, if an applicatio
 transaction fails, if a paused backlog does not stay paused, if the status does not show
 an upgrade from 0.1.1, if a maintenance step fails, or if the earlier release cannot
 restart and deliver on the new schema.
+
+A source that follows its tenant must be rejected while the earlier release runs. After the
+steps of "Going back" in docs/upgrading.md, that release must deliver the source's backlog.
 """
 
 import time
@@ -17,7 +20,7 @@ from typing import Any
 
 from .harness.checks import poll, require
 from .harness.destination import Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import EVENT_HEADER, Address, Delivery, Hook, Ledger
 from .harness.node import Config, Node, configuration
 from .harness.options import add_baseline, add_size, add_store
 from .harness.postgres import (
@@ -30,7 +33,7 @@ from .harness.postgres import (
 from .harness.report import Table, milliseconds, percentile, ratio
 from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, traffic
 from .harness.store import StoreKind
-from .harness.testbed import testbed
+from .harness.testbed import Testbed, testbed
 
 CLIENTS_PER_KIND = 4
 BACKLOG = 50
@@ -113,6 +116,47 @@ async def create_unrouted_sink(old: Node, config: Config) -> None:
         await old.reload()
 
 
+class Follower:
+    """A source that uses its tenant's ordered sink."""
+
+    TENANT = "initech"
+    SOURCES = f"/v1/tenants/{TENANT}/sources"
+
+    def __init__(self, bed: Testbed, destination: Destination) -> None:
+        self._bed = bed
+        self._definition = {"name": "own", "dedupe": {"header": EVENT_HEADER}}
+        address = Address(self.TENANT, "own")
+        self._sink = destination.sink(SinkKind.HTTP, address, name="out", ordered=True)
+
+    async def require_rejection(self, node: Node) -> None:
+        await node.put_sinks(self.TENANT, self._sink)
+        url = node.admin_url + self.SOURCES
+        async with self._bed.http.post(url, json=self._definition) as response:
+            text = await response.text()
+        is_rejected = response.status == 400 and "finish the upgrade" in text
+        require(is_rejected, f"a source without sinks got {response.status}: {text}")
+
+    async def create(self, node: Node) -> None:
+        await node.request("POST", self.SOURCES, self._definition)
+
+    async def send(self, node: Node) -> None:
+        sender = HttpSender(self._bed, node)
+        for _ in range(10):
+            hook = Hook(self.TENANT, "own", {"own": Delivery()}, key=self.TENANT)
+            await sender.send(hook)
+
+    async def prepare_rollback(self, node: Node) -> None:
+        """Follows the manual while the source has a backlog."""
+        await node.post(f"/v1/tenants/{self.TENANT}/pause")
+        await self.send(node)
+        shown = await node.api("GET", f"{self.SOURCES}/own")
+        edited = shown | {"sinks": [self._sink], "keep_unchanged": True}
+        await node.request("PUT", f"{self.SOURCES}/own", edited)
+
+    async def resume(self, node: Node) -> None:
+        await node.post(f"/v1/tenants/{self.TENANT}/resume")
+
+
 async def run(args: Namespace) -> None:
     async with testbed(args.dispatcher) as bed:
         destination = await Destination.start(bed)
@@ -137,6 +181,7 @@ async def run(args: Namespace) -> None:
         backlog = [Hook("acme", source="paused") for _ in range(BACKLOG)]
         await send_at_rate(http, backlog, args.rate)
 
+        follower = Follower(bed, destination)
         phases = Phases(bed.ledger, args.hooks)
         async with traffic(senders, new_hook, args.rate):
             async with phases.phase("old schema"):
@@ -150,6 +195,7 @@ async def run(args: Namespace) -> None:
                 http.nodes.append(new)
                 await wait_until_delivering(new)
                 await wait_until_delivering(old)
+                await follower.require_rejection(new)
                 # The status reports only the nodes that restrict the use of features.
                 if old_version == MIN_NODE_VERSION:
                     await new.wait_for("/v1/status", shows_upgrade)
@@ -157,6 +203,8 @@ async def run(args: Namespace) -> None:
                 http.nodes.remove(old)
                 await old.shut_down()
                 await new.wait_for("/v1/status", lambda it: not shows_upgrade(it))
+                await follower.create(new)
+                await follower.send(new)
 
         require(not any(hook.has_arrived for hook in backlog), "the pause was lost")
         await new.resume("paused")
@@ -164,8 +212,11 @@ async def run(args: Namespace) -> None:
         await new.wait_until_drained()
 
         # A rollback: the earlier release is alone on the new schema.
+        await follower.prepare_rollback(new)
         await new.shut_down()
         await old.restart()
+        await follower.send(old)
+        await follower.resume(old)
         later = [new_hook(index) for index in range(BACKLOG)]
         await send_at_rate(HttpSender(bed, old), later, args.rate)
         await bed.ledger.verify()

@@ -15,7 +15,7 @@ use super::history::{
     Accepted, Deletion, History, Lane, Line, NodeId, Request, Reroute, RerouteEnd, Sighting, Span,
     Version, Vote,
 };
-use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time};
+use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time, followed_tenant};
 use super::scenario::DESTINATIONS;
 use super::statements::LaneTables;
 use crate::model::{
@@ -104,6 +104,7 @@ pub(super) struct Database {
     pub(super) leases: BTreeMap<i64, Time>,
     pub(super) presences: BTreeMap<NodeId, Seen>,
     pub(super) specs: BTreeMap<Name, Spec>,
+    pub(super) followers: BTreeSet<Name>,
     /// The tenant that each revision changed.
     pub(super) config_log: Vec<Name>,
     pub(super) epoch: Epoch,
@@ -138,6 +139,7 @@ impl Database {
             lanes: LaneTables::default(),
             leases: BTreeMap::new(),
             presences: BTreeMap::new(),
+            followers: BTreeSet::new(),
             specs: BTreeMap::new(),
             config_log: Vec::new(),
             epoch: Epoch::default(),
@@ -419,8 +421,19 @@ impl Database {
         self.specs.insert(tenant, Spec { sinks, revision });
     }
 
+    pub(super) fn put_follower(&mut self, source: Name) {
+        self.config_log.extend(followed_tenant(source));
+        self.log(
+            None,
+            format!("revision {}: {source} exists", self.revision()),
+        );
+        self.followers.insert(source);
+    }
+
     pub(super) fn delete_tenant(&mut self, tenant: Name) {
         if self.specs.remove(tenant).is_some() {
+            self.followers
+                .retain(|it| followed_tenant(it) != Some(tenant));
             self.config_log.push(tenant);
         }
         self.end_tenant(tenant);
@@ -514,6 +527,30 @@ impl Database {
         true
     }
 
+    /// Derives the sinks at which the hooks of each follower belong, without the product's copy.
+    fn add_sinks_of_followers(&self, version: &mut Version) {
+        for source in version.routes.sources.clone().into_keys() {
+            let Some(tenant) = followed_tenant(&source) else {
+                continue;
+            };
+            let current = version.clone();
+            let mut versions = self.history.versions.iter().chain([&current]);
+            let last = versions.rfind(|it| {
+                it.routes.sources.contains_key(&source) && it.routes.own_sinks(tenant).is_some()
+            });
+            let Some(last) = last else {
+                continue;
+            };
+
+            let sinks = last.routes.sinks(&source, tenant);
+            for definition in sinks.iter().map(|it| (it.name.clone(), it.destination)) {
+                let id = last.ids[&definition].clone();
+                version.ids.entry(definition).or_insert(id);
+            }
+            version.routes.sources.insert(source, sinks.to_vec());
+        }
+    }
+
     fn record_version(&mut self, writer: NodeId, look: Look) {
         let mut version = Version {
             span: Span::since(self.now()),
@@ -543,6 +580,7 @@ impl Database {
                 }
             }
         }
+        self.add_sinks_of_followers(&mut version);
         if let Some(previous) = self.history.versions.last_mut() {
             previous.span.until = version.span.from;
         }

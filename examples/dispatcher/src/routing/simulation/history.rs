@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time};
+use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time, followed_tenant};
 use super::scenario::{Action, Scenario};
 use crate::model::SinkId;
 
@@ -54,6 +54,8 @@ pub(super) struct History {
     pub(super) faults: Vec<Fault>,
     /// The tenants that the admin API has in the end.
     pub(super) specs: BTreeMap<Name, Tenant<Entry>>,
+    /// The sources that it has in the end.
+    pub(super) followers: BTreeSet<Name>,
     /// The deliveries and transfers that never ended.
     pub(super) stuck: Vec<Stuck>,
     pub(super) lines: Vec<Line>,
@@ -251,6 +253,12 @@ impl Counts {
         count("rollouts", scenario.rollouts);
         for hook in history.hooks.values() {
             count("hooks", 1);
+            if followed_tenant(hook.hook.source).is_some() {
+                count(
+                    "receipts from sources that follow their tenant",
+                    hook.receipts.len(),
+                );
+            }
             count("receipts", hook.receipts.len());
             for reroute in &hook.reroutes {
                 match reroute.lane {

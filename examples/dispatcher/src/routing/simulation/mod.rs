@@ -9,6 +9,8 @@
 //!
 //! Scenarios include rollouts, canaries that restart or are corrected, API changes, scaling to
 //! zero, backlogs that move in many steps, and nodes that crash, freeze or lose the database.
+//! Odd seeds add sources that follow their tenant.
+//!
 //! Pauses and preclaims are not simulated. A run reports what it skipped, and a failure prints its
 //! seed.
 //!
@@ -177,7 +179,7 @@ fn seeds_that_once_found_a_fault_pass() {
     for seed in seeds.into_iter().step_by(sized(5, 1)) {
         let scenario = Scenario {
             page_len: None,
-            ..Scenario::draw(seed)
+            ..Scenario::draw_without_followers(seed)
         };
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;
         assert!(violations.is_empty(), "seed {seed}: {}", violations[0]);

@@ -12,6 +12,13 @@ pub(super) const OPEN_SOURCE: Name = "shop";
 pub(super) const DEFAULT_TENANT: Name = "default";
 /// Filters select among this many kinds of hook.
 pub(super) const KINDS: u8 = 3;
+/// The sources that the admin API can create. Each uses the sinks of the tenant in its id.
+pub(super) const FOLLOWERS: [Name; 3] = ["acme.own", "globex.own", "initech.own"];
+
+/// `None` for a source of the file.
+pub(super) fn followed_tenant(source: &str) -> Option<&str> {
+    source.strip_suffix(".own")
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
@@ -54,6 +61,7 @@ pub(super) type Tenant<S = Sink> = Option<Vec<S>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Routes {
+    /// In a stored version, a source that follows its tenant has the tenant's last sinks.
     pub(super) sources: BTreeMap<String, Vec<Sink>>,
     pub(super) tenants: BTreeMap<String, Tenant>,
 }
@@ -74,6 +82,7 @@ impl Routes {
     pub(super) fn admits(&self, source: &str, tenant: &str) -> bool {
         self.sources.contains_key(source)
             && (source == OPEN_SOURCE
+                || followed_tenant(source).is_some()
                 || tenant == DEFAULT_TENANT
                 || self.tenants.contains_key(tenant))
     }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use dispatch_api::__private::with_sinks_of_tenant;
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
+use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::routes::{NamedSink, RouteChange, RouteId, RouteTable, TenantRoutes};
 use tokio::time::Instant;
@@ -12,7 +14,7 @@ use super::connection::{Connection, NO_CONNECTION};
 use super::database::Spec;
 use super::destination::{Builder, envelope};
 use super::history::{Load, Request, Span};
-use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time};
+use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time, followed_tenant};
 use super::world::{PausedClock, World, millis, pause};
 use crate::model::{Cursor, NewHook, Revision, Selection};
 use crate::routing::node::lock;
@@ -39,6 +41,7 @@ struct Config {
     file: Arc<File>,
     sinks: Vec<NamedSink>,
     specs: BTreeMap<Name, Spec>,
+    followers: BTreeSet<Name>,
     revision: i64,
     /// The tenants as they were built, after their references followed renamed sinks. Absent if a
     /// reference has no sink.
@@ -72,6 +75,8 @@ impl Config {
             let sinks = entries.map(|entries| entries.iter().filter_map(sink).collect());
             routes.tenants.insert(tenant.into(), sinks);
         }
+        let followers = self.followers.iter().map(|&it| (it.into(), Vec::new()));
+        routes.sources.extend(followers);
         routes
     }
 
@@ -90,6 +95,12 @@ fn references(sinks: &Tenant<Entry>) -> impl Iterator<Item = &String> {
         Entry::Configured(name) => Some(name),
         Entry::Inline(_) => None,
     })
+}
+
+fn with_follower(table: RouteTable, source: Name) -> RouteTable {
+    let tenant = followed_tenant(source).expect("the id names the tenant");
+    let table = table.with_source(source, [], HeaderForwarding::Default);
+    with_sinks_of_tenant(table.with_only_tenant(source, tenant), source)
 }
 
 fn rejected() -> StoreError {
@@ -186,8 +197,10 @@ impl Node {
     }
 
     async fn read_feed(&self, config: &mut Config) -> Result<()> {
-        let read = self.db.query(|db| (db.specs.clone(), db.revision()));
-        (config.specs, config.revision) = read.await?;
+        let read = self
+            .db
+            .query(|db| (db.specs.clone(), db.followers.clone(), db.revision()));
+        (config.specs, config.followers, config.revision) = read.await?;
         Ok(())
     }
 
@@ -237,6 +250,7 @@ impl Node {
         for tenant in config.specs.clone().into_keys() {
             table = self.build(config, tenant, table);
         }
+        let table = config.followers.iter().copied().fold(table, with_follower);
         Change {
             routes: RouteChange::replace_all(file.complete(table)),
             file: Some(file),
@@ -258,7 +272,10 @@ impl Node {
             table = self.build(&mut config, tenant, table);
         }
         changed.retain(|it| !config.specs.contains_key(it) && !config.file.overrides(it));
-        let routes = RouteChange::set(table);
+        let created = config.followers.difference(&applied.followers).copied();
+        let deleted = applied.followers.difference(&config.followers).copied();
+        let routes = RouteChange::set(created.fold(table, with_follower));
+        let routes = deleted.fold(routes, RouteChange::without_source);
         let change = Change {
             routes: changed
                 .into_iter()
@@ -376,6 +393,26 @@ impl Node {
         self.catch_up(applied).await
     }
 
+    /// Like the admin API, it requires that the tenant has sinks here and in the active routes.
+    pub(super) async fn create_follower(&self, source: Name) -> Result<()> {
+        let tenant = followed_tenant(source).expect("the id names the tenant");
+        let applied = &mut *self.applied.lock().await;
+        self.catch_up(applied).await?;
+        self.router().refresh().await?;
+        if applied.followers.contains(source)
+            || applied
+                .routes()
+                .own_sinks(tenant)
+                .is_none_or(<[_]>::is_empty)
+            || self.db.routing.lacks_sinks(tenant)
+        {
+            return Err(rejected());
+        }
+
+        self.db.query(|db| db.put_follower(source)).await?;
+        self.catch_up(applied).await
+    }
+
     /// Returns whether the admin API defines the tenant, and the file does not.
     async fn is_stored(&self, tenant: Name) -> Result<bool> {
         let applied = &mut *self.applied.lock().await;
@@ -460,9 +497,13 @@ impl Node {
 }
 
 fn empty_change(config: &Config) -> Change {
-    let managed = config.built.keys();
+    let tenants = config.built.keys().map(|&it| RouteId::Tenant(it.into()));
+    let sources = config
+        .followers
+        .iter()
+        .map(|&it| RouteId::Source(it.into()));
     Change {
-        managed: managed.map(|&it| RouteId::Tenant(it.into())).collect(),
+        managed: tenants.chain(sources).collect(),
         revision: Revision {
             number: config.revision,
             nonce: 0,

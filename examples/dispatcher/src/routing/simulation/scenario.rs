@@ -6,7 +6,8 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use super::model::{
-    DEFAULT_TENANT, Entry, File, KINDS, Name, OPEN_SOURCE, Order, Sink, Tenant, Time,
+    DEFAULT_TENANT, Entry, FOLLOWERS, File, KINDS, Name, OPEN_SOURCE, Order, Sink, Tenant, Time,
+    followed_tenant,
 };
 
 pub(super) const DESTINATIONS: u8 = 5;
@@ -32,6 +33,11 @@ pub(super) enum Action {
     Delete {
         slot: Slot,
         tenant: Name,
+    },
+    /// Creates a source that uses its tenant's sinks.
+    Follow {
+        slot: Slot,
+        source: Name,
     },
     ReplayDeadLetters,
     Reload {
@@ -100,6 +106,41 @@ pub(super) struct Scenario {
 
 impl Scenario {
     pub(super) fn draw(seed: u64) -> Self {
+        let mut scenario = Self::draw_without_followers(seed);
+        if seed % 2 == 1 {
+            scenario.add_followers();
+        }
+        scenario
+    }
+
+    /// Gives each tenant a source that follows it, with the same traffic as its other sources.
+    fn add_followers(&mut self) {
+        let mut rng = Rng::with_seed(self.seed);
+        for Step { at, action } in self.steps.clone() {
+            let Action::Traffic(traffic) = action else {
+                continue;
+            };
+            let is_own = |source: &Name| followed_tenant(source) == Some(traffic.tenant);
+            let Some(source) = FOLLOWERS.into_iter().find(is_own) else {
+                continue;
+            };
+
+            let create = Action::Follow {
+                slot: rng.usize(..self.nodes),
+                source,
+            };
+            let send = Action::Traffic(Traffic { source, ..traffic });
+            let steps = [create, send].map(|action| Step {
+                at: at + 20,
+                action,
+            });
+            self.steps.extend(steps);
+        }
+        self.steps.sort_by_key(|step| step.at);
+    }
+
+    /// The recorded seeds depend on the order of these draws.
+    pub(super) fn draw_without_followers(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let orders: &[Order] = match rng.u8(..6) {
             0 | 1 => &[Order::None],

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::database::Database;
 use super::destination::envelope;
 use super::history::{Fault, History, Span, Stuck};
-use super::model::{File, Hook, KINDS, Time};
+use super::model::{Entry, File, Hook, KINDS, Order, Sink, Time, followed_tenant};
 use super::node::Node;
 use super::scenario::{Action, Scenario, Slot, Traffic};
 use crate::model::{SinkId, Target};
@@ -242,6 +242,12 @@ impl Cluster {
             Action::Delete { slot, tenant } => {
                 self.request(slot, |node| async move { node.delete(tenant).await });
             }
+            Action::Follow { slot, source } => {
+                self.request(
+                    slot,
+                    |node| async move { node.create_follower(source).await },
+                );
+            }
             Action::ReplayDeadLetters => world.db().replay_dead_letters(),
             Action::Reload { slot, file } => {
                 let file = self.file(file);
@@ -414,6 +420,31 @@ impl Cluster {
                 node.put(tenant, None).await.expect("the database is up");
             }
         }
+        self.give_sinks_to_followers(&node).await;
+    }
+
+    /// The hooks of a source whose tenant has no sinks would stay pending.
+    async fn give_sinks_to_followers(&self, node: &Node) {
+        let followers = self.world.db().followers.clone();
+        for tenant in followers.into_iter().filter_map(followed_tenant) {
+            // A deletion that is still in progress rejects the change.
+            while !self.has_sinks_in_the_end(tenant) {
+                let sink = Entry::Inline(Sink {
+                    name: format!("{tenant}.a"),
+                    destination: 0,
+                    filter: None,
+                    order: Order::Strict,
+                });
+                let _ = node.put(tenant, Some(vec![sink])).await;
+                pause(500).await;
+            }
+        }
+    }
+
+    fn has_sinks_in_the_end(&self, tenant: &str) -> bool {
+        let db = self.world.db();
+        db.specs.get(tenant).is_some_and(|it| it.sinks.is_some())
+            || self.file(self.scenario.last_file).overrides(tenant)
     }
 
     /// Waits until nothing is left to do, and records what still is.
@@ -438,6 +469,7 @@ impl Cluster {
             text: format!("{open:?}"),
         });
         db.history.stuck = deliveries.chain(transfers).collect();
+        db.history.followers.clone_from(&db.followers);
         let specs = db.specs.iter();
         db.history.specs = specs.map(|(&name, it)| (name, it.sinks.clone())).collect();
     }

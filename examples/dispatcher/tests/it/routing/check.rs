@@ -123,7 +123,7 @@ impl Observation {
     fn check_blocked(&self, model: &Model, faults: &mut Vec<Fault>) {
         for (id, stored) in &self.hooks {
             for delivery in stored.in_state("waiting").filter(|it| it.is_blocked) {
-                if !model.is_ordered(&delivery.sink) {
+                if !model.is_ordered(&delivery.sink) && !model.awaits_sinks(*id) {
                     let (name, sink) = (describe(model, *id), &delivery.sink);
                     let text = format!("{name} is blocked at {sink}, which keeps no order");
                     faults.push(Kind::Stuck.fault(text));

@@ -31,6 +31,7 @@ pub(crate) fn sequence(seed: u64, store: &Store) -> Sequence {
         has_short_retention: rng.u32(..10) == 0,
         ordered_percent: [0, 30, 100][rng.usize(..3)],
         file_percent: [10, 40, 80][rng.usize(..3)],
+        follows_percent: if seed % 2 == 1 { 65 } else { 0 },
         rng,
         file: File::default(),
         tenants: BTreeMap::new(),
@@ -53,6 +54,8 @@ struct Generator {
     ordered_percent: u32,
     /// The share of route changes that change the file.
     file_percent: u32,
+    /// The share of the writes of a source that make it follow its tenant.
+    follows_percent: u32,
     file: File,
     tenants: BTreeMap<Tenant, Option<Vec<Entry>>>,
     sources: BTreeMap<Tenant, Vec<Entry>>,
@@ -91,6 +94,9 @@ impl Generator {
             }
         }
         steps.push(self.put_tenant("acme").into());
+        if self.follows_percent > 0 {
+            steps.push(self.put_source("acme").into());
+        }
         for _ in 0..self.rng.usize(20..40) {
             let step = self.step();
             // The next change is of interest only if the route has a backlog or a history.
@@ -246,15 +252,20 @@ impl Generator {
                 let removals = [Removal::IfDrained, Removal::DeadLetter, Removal::DeadLetter];
                 Write::DeleteSource(self.pick(&removals))
             }
-            _ => {
-                let previous = self.sources.get(tenant).cloned();
-                let entries = self.next_list(previous, Owner::Source);
-                let exists = self.sources.insert(tenant, entries.clone()).is_some();
-                match exists != self.chance(5) {
-                    true => Write::ReplaceSource(entries),
-                    false => Write::CreateSource(entries),
-                }
-            }
+            _ => return self.put_source(tenant),
+        };
+        Operation::Write(tenant, write)
+    }
+
+    fn put_source(&mut self, tenant: Tenant) -> Operation {
+        let entries = match self.follows_percent > 0 && self.chance(self.follows_percent) {
+            true => Vec::new(),
+            false => self.next_list(self.sources.get(tenant).cloned(), Owner::Source),
+        };
+        let exists = self.sources.insert(tenant, entries.clone()).is_some();
+        let write = match exists != self.chance(5) {
+            true => Write::ReplaceSource(entries),
+            false => Write::CreateSource(entries),
         };
         Operation::Write(tenant, write)
     }

@@ -4,8 +4,8 @@
 use super::operation::Behaviour::{Gone, Rejects, Unavailable, UnavailableFor, Works};
 use super::operation::Operation::{Age, Backup, Discard, Reload, Respond, Restore};
 use super::operation::{
-    Batch, Entry, Event, File, Filter, Name, Operation, Options, Removal, Replay, Scope, Sequence,
-    Step, Target, URLS, Url, Write,
+    API_SOURCE, Batch, Entry, Event, File, Filter, Name, Operation, Options, Removal, Replay,
+    Scope, Sequence, Step, Target, URLS, Url, Write,
 };
 
 const U0: Url = URLS[0];
@@ -26,6 +26,7 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
         replays(),
         exports(),
         unrouted(),
+        followers(),
     ]
     .concat();
     let sequences = cases.into_iter().map(|(rule, operations)| {
@@ -678,6 +679,57 @@ fn unrouted() -> Vec<Case> {
                 post(&["invoice"]),
                 Operation::Resend(1, None),
                 Operation::Replay(Replay::DeadLetters, Scope::All),
+            ],
+        ),
+    ]
+}
+
+fn followers() -> Vec<Case> {
+    let write = |write| Operation::Write("acme", write);
+    let post = |key| {
+        Operation::Post(Batch {
+            tenant: "acme",
+            source: API_SOURCE,
+            hooks: vec![(key, "invoice"), (key + 1, "refund")],
+        })
+    };
+    let ordered = |url| {
+        entry(Target::Own(
+            "out",
+            Options {
+                url,
+                is_ordered: true,
+            },
+        ))
+    };
+    vec![
+        (
+            "a source's backlog moves to its tenant's sinks, through a swap, and back",
+            vec![
+                Respond(U1, Unavailable),
+                Respond(U2, Unavailable),
+                put([ordered(U2)]),
+                write(Write::CreateSource(vec![ordered(U1)])),
+                post(0),
+                write(Write::ReplaceSource(Vec::new())),
+                post(2),
+                put([ordered(U1)]),
+                post(4),
+                write(Write::ReplaceSource(vec![ordered(U3)])),
+            ],
+        ),
+        (
+            "a source's hooks wait while its tenant has no sinks",
+            vec![
+                Respond(U1, Unavailable),
+                put([ordered(U1)]),
+                write(Write::CreateSource(Vec::new())),
+                post(0),
+                write(Write::PutTenant(None)),
+                Respond(U1, Works),
+                post(2),
+                Operation::Restart(file("main")),
+                put([ordered(U2)]),
             ],
         ),
     ]

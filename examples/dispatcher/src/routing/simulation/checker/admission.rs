@@ -158,7 +158,10 @@ impl<'a> Case<'a> {
                 .get(&vote.node)
                 .is_some_and(|at| at + LEASE < span.from)
         };
-        let routes = own.file.routes();
+        let mut routes = own.file.routes();
+        if self.follows_tenant() {
+            routes.sources.insert(hook.source.into(), Vec::new());
+        }
         let mut versions = history.versions.iter().zip(&self.run.files);
         self.votes(span)
             .all(|vote| is_long_dead(vote) || vote.file.agrees_with(&own.file))

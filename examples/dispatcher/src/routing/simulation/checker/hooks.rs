@@ -21,6 +21,8 @@ pub(super) fn check(case: &Case<'_>) -> Vec<Violation> {
         require(case.is_allowed(receipt), rule, receipt);
         let rule = "no hook of a deleted tenant reaches its successor";
         require(!case.reaches_successor(receipt), rule, receipt);
+        let rule = "a source delivers nothing while the tenant that it follows has no sinks";
+        require(!case.should_wait(receipt), rule, receipt);
     }
     for reroute in &accepted.reroutes {
         let rule = "a delivery only leaves a sink that has left the active route";
@@ -111,6 +113,12 @@ impl<'a> Case<'a> {
             || is_chosen
             || self.may_be_diverted(receipt.destination)
                 && own.any(|it| count_at(self.sinks(&it.routes), receipt.destination) > 0)
+    }
+
+    fn should_wait(&self, receipt: &Receipt) -> bool {
+        let mut versions = self.versions.iter().filter(|it| it.span.from <= receipt.at);
+        self.follows_tenant()
+            && versions.all(|it| it.routes.own_sinks(self.accepted.hook.tenant).is_none())
     }
 
     fn reaches_successor(&self, receipt: &Receipt) -> bool {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::history::{
     Accepted, History, Lane, Load, NodeId, Reroute, RerouteEnd, Skips, Span, Version,
 };
-use super::model::{DEFAULT_TENANT, File, Order, Routes, Sink, Time};
+use super::model::{DEFAULT_TENANT, File, Order, Routes, Sink, Time, followed_tenant};
 use super::scenario::Scenario;
 
 /// How long a delivery may take while nothing fails.
@@ -204,11 +204,16 @@ impl<'a> Case<'a> {
         !version.routes.admits(hook.source, hook.tenant) || self.is_lost_in(version)
     }
 
+    fn follows_tenant(&self) -> bool {
+        followed_tenant(self.accepted.hook.source).is_some()
+    }
+
     fn is_lost_in(&self, version: &Version) -> bool {
         let tenant = self.accepted.hook.tenant;
         let earlier = self.run.history.versions.iter();
         let mut earlier = earlier.take_while(|it| it.epoch < version.epoch);
         tenant != DEFAULT_TENANT
+            && !(self.follows_tenant() && version.routes.admits(self.accepted.hook.source, tenant))
             && !version.routes.tenants.contains_key(tenant)
             && earlier.any(|it| it.routes.own_sinks(tenant).is_some())
     }

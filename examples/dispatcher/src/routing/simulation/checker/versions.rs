@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Violation;
 use crate::routing::simulation::history::{History, Load, Span, Version};
-use crate::routing::simulation::model::{Entry, File, Order, Sink};
+use crate::routing::simulation::model::{Entry, File, Order, Sink, followed_tenant};
 use crate::routing::simulation::scenario::Scenario;
 
 /// Returns the file of each version.
@@ -36,7 +36,14 @@ pub(super) fn check(scenario: &Scenario, history: &History) -> Result<Vec<Arc<Fi
 fn is_stored_in(file: &File, version: &Version) -> bool {
     let mut stored = version.routes.clone();
     stored.tenants.retain(|it, _| !version.managed.contains(it));
-    file.routes() == stored && file.sinks == version.catalog
+    stored.sources.retain(|it, _| followed_tenant(it).is_none());
+
+    // The admin API can set the sinks of a tenant that the file only declares.
+    let mut expected = file.routes();
+    expected
+        .tenants
+        .retain(|it, sinks| sinks.is_some() || !version.managed.contains(it));
+    expected == stored && file.sinks == version.catalog
 }
 
 fn agreed_file(history: &History, version: &Version, old: Option<&Arc<File>>) -> Option<Arc<File>> {
@@ -112,6 +119,11 @@ fn has_specs(history: &History, file: &File, version: &Version) -> bool {
             .as_ref()
             .map(|it| it.iter().filter_map(sink).collect());
         expected.tenants.insert(tenant.into(), sinks);
+    }
+    for &source in &history.followers {
+        let sinks = followed_tenant(source).and_then(|tenant| expected.own_sinks(tenant));
+        let sinks = sinks.unwrap_or_default().to_vec();
+        expected.sources.insert(source.into(), sinks);
     }
     expected == version.routes
 }

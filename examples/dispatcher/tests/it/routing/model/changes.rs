@@ -63,11 +63,11 @@ impl Model {
             }
             Write::CreateSource(entries) => [
                 (409, has_source),
-                (400, config.has_unknown_reference(entries)),
+                (400, config.rejects_source(tenant, entries)),
             ],
             Write::ReplaceSource(entries) => [
                 (404, !has_source),
-                (400, config.has_unknown_reference(entries)),
+                (400, config.rejects_source(tenant, entries)),
             ],
             Write::DeleteSource(removal) => {
                 let has_backlog = backlog.any(|(.., hook, _)| hook.source == API_SOURCE);
@@ -288,7 +288,7 @@ impl Model {
         Ok(())
     }
 
-    fn follow_renames(&mut self) {
+    pub(super) fn follow_renames(&mut self) {
         let hooks = self.hooks.values_mut();
         for delivery in hooks.flat_map(|hook| &mut hook.deliveries) {
             if let Some(name) = self.config.identities.last_name(delivery.place.sink) {
@@ -320,9 +320,12 @@ impl Model {
     fn pass_pauses_on(&mut self, before: &Self, found: &Pauses) -> Result {
         let (old_sinks, new_sinks) = (before.config.sinks(), self.config.sinks());
         let mut required = before.pauses.clone();
-        required
-            .sinks
-            .retain(|name| self.is_on_a_route(name) && new_sinks[name].url == old_sinks[name].url);
+        required.sinks.retain(|name| {
+            self.is_on_a_route(name)
+                && old_sinks
+                    .get(name)
+                    .is_some_and(|old| old.url == new_sinks[name].url)
+        });
         let mut allowed = Pauses {
             sinks: before.paused_names.clone(),
             tenants: before.pauses.tenants.clone(),

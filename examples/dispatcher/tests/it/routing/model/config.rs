@@ -15,7 +15,7 @@ pub(super) struct Config {
     pub tenants: BTreeMap<Tenant, Option<Vec<Entry>>>,
     /// The tenants of the API whose sinks a file has replaced.
     pub cleared: BTreeSet<Tenant>,
-    /// The sinks of each tenant's API-managed source.
+    /// The sinks of each tenant's API-managed source. Without any, it follows the tenant.
     pub sources: BTreeMap<Tenant, Vec<Entry>>,
 }
 
@@ -56,6 +56,20 @@ impl Config {
         })
     }
 
+    pub(super) fn rejects_source(&self, tenant: Tenant, entries: &[Entry]) -> bool {
+        self.has_unknown_reference(entries)
+            || entries.is_empty() && self.own_sinks(tenant).is_none()
+    }
+
+    fn follows_tenant(&self, tenant: Tenant, source: Name) -> bool {
+        source == API_SOURCE && self.sources.get(tenant).is_some_and(Vec::is_empty)
+    }
+
+    /// Whether the source's hooks wait at the last sinks of the tenant that it follows.
+    pub(super) fn awaits_sinks(&self, tenant: Tenant, source: Name) -> bool {
+        self.follows_tenant(tenant, source) && self.own_sinks(tenant).is_none()
+    }
+
     /// The sinks that replace those of the tenant's shared sources.
     pub(super) fn own_sinks(&self, tenant: Tenant) -> Option<Vec<Sink>> {
         let in_file = self.file.tenants.get(tenant).and_then(Option::as_ref);
@@ -64,7 +78,9 @@ impl Config {
     }
 
     pub(super) fn list(&self, tenant: Tenant, source: Name) -> Option<List> {
-        let (sinks, is_own) = if source == API_SOURCE {
+        let (sinks, is_own) = if self.follows_tenant(tenant, source) {
+            (self.own_sinks(tenant)?, false)
+        } else if source == API_SOURCE {
             let prefix = format!("{tenant}.{source}.");
             let entries = self.sources.get(tenant)?;
             (self.resolve(tenant, &prefix, entries), false)
@@ -174,7 +190,12 @@ impl Config {
             let list = ListId::Source((*source).to_owned());
             lists.insert(list, self.resolve("", "", entries));
         }
-        for tenant in self.sources.keys() {
+        let (followers, others): (Vec<Tenant>, Vec<Tenant>) = self
+            .sources
+            .keys()
+            .copied()
+            .partition(|it| self.follows_tenant(it, API_SOURCE));
+        for tenant in others {
             let list = ListId::Source(source_id(tenant, API_SOURCE));
             lists.insert(list, self.list(tenant, API_SOURCE).unwrap().sinks);
         }
@@ -183,6 +204,13 @@ impl Config {
             lists.extend(sinks.map(|sinks| (ListId::Tenant(tenant), sinks)));
         }
         self.identities.assign(lists);
+
+        for tenant in followers {
+            if let Some(sinks) = self.own_sinks(tenant) {
+                let list = ListId::Source(source_id(tenant, API_SOURCE));
+                self.identities.record(list, sinks);
+            }
+        }
     }
 
     /// The sinks of the file, by name.

@@ -73,10 +73,14 @@ impl Identities {
             }
         }
         for (list, sinks) in lists {
-            let history = self.histories.entry(list).or_default();
-            if history.last() != Some(&sinks) {
-                history.push(sinks);
-            }
+            self.record(list, sinks);
+        }
+    }
+
+    pub(super) fn record(&mut self, list: ListId, sinks: Vec<Sink>) {
+        let history = self.histories.entry(list).or_default();
+        if history.last() != Some(&sinks) {
+            history.push(sinks);
         }
     }
 }

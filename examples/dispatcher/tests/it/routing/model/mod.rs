@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::choices::Choices;
 use self::config::Config;
-use self::hook::{Context, Delivery};
+use self::hook::{Context, Delivery, Origin};
 pub(crate) use self::hook::{Hook, Reroutes, State};
 use self::replays::{ReplayId, Request};
 use self::route::{Route, Sink};
@@ -71,6 +71,9 @@ pub(crate) enum Skip {
     /// The file would leave a stored tenant broken, which the model does not describe. `tenants` has
     /// those tests.
     BreaksTenant,
+    /// The step would pause, probe or replay to a sink that is gone, at which a source's hooks wait
+    /// for their tenant's next sinks.
+    AwaitsSinks,
     /// The shrinker has removed the backup.
     NoBackup,
     /// The step needs the other store, because an earlier restore was not performed.
@@ -153,6 +156,12 @@ impl Model {
                 Some(backup) => backup.skip_of_file(file, true),
                 None => Some(Skip::NoBackup),
             },
+            Operation::PauseSink(_) | Operation::Probe(_) | Operation::Replay(..) => {
+                let mut hooks = self.hooks.values();
+                hooks
+                    .any(|it| self.config.awaits_sinks(it.tenant, it.source))
+                    .then_some(Skip::AwaitsSinks)
+            }
             _ => None,
         }
     }
@@ -216,6 +225,8 @@ impl Model {
         }
         self.route_enqueued(choices);
         self.advance_replays(response, choices);
+        // The last list of a source that awaits sinks has the names of its time.
+        self.follow_renames();
         for (hook, index) in self.unpaused() {
             if !self.is_blocked(hook, index) {
                 self.attempt(hook, index);
@@ -231,6 +242,13 @@ impl Model {
     pub(crate) fn is_ordered(&self, name: &str) -> bool {
         let sinks = self.config.sinks();
         sinks.get(name).is_some_and(|sink| sink.is_ordered)
+    }
+
+    /// Whether the hook waits at the last sinks of the tenant that its source follows.
+    pub(crate) fn awaits_sinks(&self, id: HookId) -> bool {
+        self.hooks
+            .get(&id)
+            .is_some_and(|it| self.config.awaits_sinks(it.tenant, it.source))
     }
 
     /// The latest hook with this key that is still stored.
@@ -259,8 +277,12 @@ impl Model {
     }
 
     fn is_on_a_route(&self, sink: &str) -> bool {
-        let mut routes = self.routes.values();
-        routes.any(|route| route.has_source && route.find(sink).is_some())
+        let mut routes = self.routes.iter();
+        routes.any(|((tenant, source), route)| {
+            route.has_source
+                && route.find(sink).is_some()
+                && !self.config.awaits_sinks(tenant, source)
+        })
     }
 
     fn context(&self, hook: &Hook) -> Context<'_> {
@@ -404,7 +426,10 @@ impl Model {
     }
 
     fn unpaused(&self) -> Vec<(HookId, usize)> {
-        let pending = self.pending();
+        let pending = self.pending().filter(|(_, index, hook, _)| {
+            hook.deliveries[*index].origin != Origin::Routed
+                || !self.config.awaits_sinks(hook.tenant, hook.source)
+        });
         let unpaused = pending
             .filter(|(.., hook, sink)| *sink != UNROUTED && !self.pauses.holds(hook.tenant, sink));
         unpaused.map(|(id, index, ..)| (id, index)).collect()
