@@ -1,6 +1,6 @@
 """Usage: with_emulator.sh moto python.sh customer_queue.py DISPATCHER
 
-Follows "A customer's queue" in docs/aws.md, with that page's policy and sink definition.
+Follows docs/onboarding.md, and tests its sink definition with the policy of docs/aws.md.
 moto verifies signatures and evaluates policies meanwhile, so no other check can share it.
 """
 
@@ -10,6 +10,7 @@ import base64
 import json
 import os
 import re
+import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
@@ -19,10 +20,11 @@ from pathlib import Path
 from typing import Any
 
 import boto3
-from scenarios.harness.checks import poll, require
+from manual.page import Page
+from scenarios.harness.checks import STALL_TIMEOUT, poll, require
 from scenarios.harness.node import Config, Node, configuration
 from scenarios.harness.options import REPOSITORY
-from scenarios.harness.testbed import ENVIRONMENT, testbed
+from scenarios.harness.testbed import ENVIRONMENT, Testbed, testbed
 
 MOTO = os.environ["SQS_EMULATOR_URL"]
 TEMPLATE = REPOSITORY / "examples/deploy/cloudformation/customer-queue.yaml"
@@ -43,7 +45,7 @@ SETTINGS = ENVIRONMENT | {
 
 def documented(marker: str) -> Any:
     """The manual's one JSON block that contains `marker`."""
-    page = (REPOSITORY / "docs/aws.md").read_text()
+    page = Page("aws.md").text + Page("onboarding.md").text
     blocks = re.findall(r"(?ms)^ *```json\n(.*?)^ *```$", page)
     [block] = [block for block in blocks if marker in block]
     return json.loads(block)
@@ -128,11 +130,14 @@ class Stack:
         sink["assume_role"] |= role
         return sink | {"queue_url": self.queue_url, "region": QUEUE_REGION}
 
-    def require_bodies(self, *expected: str) -> None:
+    def receive(self) -> list[Any]:
         received = self._sqs.receive_message(
             QueueUrl=self.queue_url, MaxNumberOfMessages=10
         )
-        hooks = [json.loads(it["Body"]) for it in received.get("Messages", [])]
+        return [json.loads(it["Body"]) for it in received.get("Messages", [])]
+
+    def require_bodies(self, *expected: str) -> None:
+        hooks = self.receive()
         bodies = {base64.b64decode(hook["body_base64"]).decode() for hook in hooks}
         require(bodies == set(expected), f"{self.queue_url} holds {bodies}")
 
@@ -156,6 +161,76 @@ async def send(node: Node, tenant: str, sink: Config, expected: str) -> None:
             print(f"ok: {tenant}: {expected}")
             return
         require(delivery["state"] not in ["delivered", "dead"], f"{tenant}: {delivery}")
+
+
+class Operator:
+    """Runs the manual's commands against a node."""
+
+    def __init__(self, bed: Testbed, node: Node) -> None:
+        self.folder = bed.directory / "operator"
+        self.folder.mkdir()
+        (self.folder / "dispatcher").symlink_to(bed.dispatcher)
+        self._url = node.admin_url
+
+    def run(self, block: str, *expected: str, status: int = 0) -> None:
+        path = f"{self.folder}:{os.environ['PATH']}"
+        ran = subprocess.run(
+            ["bash", "-ec", block.replace("http://127.0.0.1:4002", self._url)],
+            cwd=self.folder,
+            env=ENVIRONMENT | {"PATH": path, "DISPATCHER_URL": self._url},
+            capture_output=True,
+            text=True,
+            timeout=STALL_TIMEOUT,
+            check=False,
+        )
+        output = ran.stdout + ran.stderr
+        is_expected = ran.returncode == status and all(it in output for it in expected)
+        require(is_expected, f"{block}exited with {ran.returncode}: {output}")
+
+    def save_outputs(self, stack: Stack) -> None:
+        (self.folder / "acme.json").write_text(json.dumps({"sinks": [stack.sink()]}))
+
+
+async def onboard(operator: Operator, node: Node, host: HostIdentity) -> None:
+    # `Stack` does what the customer does with the AWS CLI.
+    page = Page("onboarding.md", skip=("1. Create the role and the queue",))
+    old = Stack("old", CUSTOMER_ACCOUNT, host.arn, "fifo")
+    new = Stack("new", CUSTOMER_ACCOUNT, host.arn, "fifo")
+
+    async def require_hooks(stack: Stack, count: int) -> None:
+        await node.wait_for("/v1/hooks?state=waiting", lambda it: not it["entries"])
+        found = len(stack.receive())
+        require(found == count, f"{stack.queue_url} holds {found} hooks, not {count}")
+
+    set_sinks = page.take("2. Add the tenant")
+    trigger = page.take("4. Send a test hook")
+    operator.save_outputs(old)
+    operator.run(set_sinks, "acme:queue: ok")
+    operator.run(page.take("3. Add its source"), "created")
+    operator.run(trigger, "delivered", "acme:queue")
+
+    section, definition = "Rotate the secret", operator.folder / "billing.json"
+    with_new_secret = trigger.replace("whsec_acme", "whsec_new")
+    operator.run(with_new_secret, "quarantined", status=3)
+    operator.run(page.take(section))
+    keys = json.loads(definition.read_text()) | json.loads(page.take(section, "json"))
+    definition.write_text(json.dumps(keys))
+    operator.run(page.take(section), '"on_verify_failure":"quarantine"')
+    await node.wait_for("/v1/quarantine", lambda it: not it["entries"])
+    operator.run(trigger, "delivered", "acme:queue")
+    await require_hooks(old, 3)
+
+    # The pause leaves a backlog for the move.
+    operator.run(f"dispatcher tenants pause acme; {with_new_secret}", "is paused")
+    operator.save_outputs(new)
+    operator.run(set_sinks, "updated")
+    operator.run(f"dispatcher tenants resume acme; {with_new_secret}", "delivered")
+    await require_hooks(new, 2)
+
+    operator.run(page.take("Remove the customer"))
+    operator.run(trigger, "unknown source", status=1)
+    page.require_all_run()
+    print("ok: the onboarding recipe")
 
 
 async def check(node: Node, host: HostIdentity) -> None:
@@ -205,7 +280,9 @@ async def main(dispatcher: Path) -> None:
         bed.node_environment.update(host.environment)
         unused = {"kind": "sqs", "queue_url": f"{MOTO}/{HOST_ACCOUNT}/unused"}
         config = configuration(f"sqlite:{bed.directory}/hooks.db", main=unused)
-        await check(await Node.start(bed, config), host)
+        node = await Node.start(bed, config)
+        await onboard(Operator(bed, node), node, host)
+        await check(node, host)
 
 
 asyncio.run(main(Path(sys.argv[1]).resolve()))

@@ -6,7 +6,6 @@ import re
 import socket
 import sys
 import tempfile
-import textwrap
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,43 +13,13 @@ from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
+from .page import Page
 from .terminal import SHELLS, Terminal, require, wait_until
 
 HOST = "127.0.0.1"
 HANDLER_PORT, INGEST_PORT, ADMIN_PORT, SQS_PORT = 3000, 4000, 4002, 9324
 SQS_STARTED, SERVICE_STARTED = "SQS at", "dispatcher.db"
 STOP = "kill $sqs_pid $serve_pid"
-
-
-class Page:
-    """Hands out each code block once, so that none is forgotten.
-
-    The story must run every shell block, except those under the headings in `skip`.
-    """
-
-    def __init__(self, name: str, skip: tuple[str, ...] = ()) -> None:
-        self._path = Path("docs", name)
-        self.text = self._path.read_text()
-        self._blocks: list[tuple[str, str, str]] = []
-        heading = ""
-        for found in re.finditer(
-            r"(?ms)^#+ ([^\n]+)|^ *```(\w*)\n(.*?)^ *```$", self.text
-        ):
-            if found[1]:
-                heading = found[1]
-            elif heading not in skip:
-                self._blocks.append((heading, found[2], textwrap.dedent(found[3])))
-
-    def take(self, heading: str, language: str = "sh") -> str:
-        for block in self._blocks:
-            if block[:2] == (heading, language):
-                self._blocks.remove(block)
-                return block[2]
-        raise SystemExit(f"{self._path}: no further {language} block in `{heading}`")
-
-    def require_all_run(self) -> None:
-        left = [heading for heading, language, _ in self._blocks if language == "sh"]
-        require(not left, f"the story to run the blocks of {self._path} in {left}")
 
 
 @contextlib.contextmanager
@@ -136,12 +105,6 @@ class Story:
         run(page.take(section))
         run(trigger.replace("acme", "initech"), "delivered")
 
-        run(page.take("A secret per tenant"), "delivered")
-        run(page.take("Rotate its secret"))
-        for secret in ("whsec_acme", "whsec_new"):
-            signed = f"DISPATCHER_SECRET={secret} dispatcher trigger billing"
-            run(f"{signed} --tenant acme", "delivered")
-
         section = "Swap a destination"
         run(page.take(section))
         run(trigger, "delivered")
@@ -169,7 +132,7 @@ class Story:
         run(f"{trigger} --no-wait")
         saved = stored_hooks()
         sources = {hook["source_id"] for hook in saved.values()}
-        require(sources == {"github", "shop", "acme.billing"}, "hooks of every recipe")
+        require(sources == {"github", "shop"}, "hooks of every recipe")
         run(page.take("Back up"))
         run("dispatcher tenants resume acme")
         run(trigger, "delivered")
