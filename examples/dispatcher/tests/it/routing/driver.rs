@@ -11,7 +11,10 @@ use super::destinations::Destinations;
 use super::fault::{Fault, Kind, Result, finish_within};
 use super::model::{Choices, HookId, Model, Response, Skip, State, UNROUTED};
 use super::node::{Node, SHORT_KEEP, Store};
-use super::operation::{Behaviour, Operation, Replay, Scope, Sequence, Step, TENANTS, URLS};
+use super::operation::{
+    Behaviour, Entry, Filter, Operation, Options, Replay, Scope, Sequence, Step, TENANTS, Target,
+    URLS, Write,
+};
 
 /// How long a difference must last, while nothing is left to do, before the driver considers
 /// interleaved replays.
@@ -130,6 +133,7 @@ impl Driver<'_> {
                 None => self.step(step).await?,
             }
         }
+        self.give_sinks_to_followers().await?;
         self.drain().await?;
         self.check_conservation().await
     }
@@ -144,6 +148,28 @@ impl Driver<'_> {
             Operation::Backup | Operation::Restore(_) if is_on_postgres => Some(Skip::OtherStore),
             _ => self.models.iter().find_map(|model| model.skip(operation)),
         }
+    }
+
+    /// The hooks of a source whose tenant has lost its sinks would stay pending.
+    async fn give_sinks_to_followers(&mut self) -> Result {
+        let model = &self.models[0];
+        let waiting = model
+            .hooks
+            .iter()
+            .filter(|(id, _)| model.awaits_sinks(**id));
+        for tenant in BTreeSet::from_iter(waiting.map(|(_, hook)| hook.tenant)) {
+            let options = Options {
+                url: URLS[0],
+                is_ordered: true,
+            };
+            let sink = Entry {
+                target: Target::Own("last", options),
+                filter: Filter::All,
+            };
+            let operation = Operation::Write(tenant, Write::PutTenant(Some(vec![sink])));
+            self.step(&operation.into()).await?;
+        }
+        Ok(())
     }
 
     /// Ends every pause and outage, so that each backlog shows where it goes.
