@@ -21,7 +21,11 @@ pub(crate) async fn reserve(claims: &ClaimSettings, store: &Store, routes: &Arc<
         .await;
     tokio::spawn(async move {
         let measure = || whole(db.reserve_for_claims(&folder, limit.get()));
-        Runner::repeat(jobs::MEASURE_BODIES, store.backend(), measure).await;
+        let convert = || whole(db.convert_for_claims());
+        tokio::join!(
+            Runner::repeat(jobs::MEASURE_BODIES, store.backend(), measure),
+            Runner::repeat(jobs::CONVERT_STORE, store.backend(), convert),
+        );
     });
 }
 

@@ -51,6 +51,7 @@ jobs! {
 
     // `claim_check::space`
     MEASURE_BODIES:      1_000, All, Throttled, Step("disk");
+    CONVERT_STORE:       2_000, All, Exact, Step("disk");
 
     // `store::sqlite::maintenance`, on the writer thread
     SHRINK_WAL:          1_000, All, Exact, Step("checkpoint");

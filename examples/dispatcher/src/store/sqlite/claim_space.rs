@@ -9,8 +9,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::time::Duration;
 
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::Sqlite;
 use super::open::{pragma, used_bytes};
@@ -21,8 +23,12 @@ use crate::database::{Database as _, Statement, values};
 use crate::model::DeliveryState::{Dead, Pending};
 use crate::model::{Result, StoreError};
 
-/// Ingest waits while a store is converted to incremental vacuum, so a larger one is left as it is.
+/// Ingest waits while a store is converted to incremental vacuum in place, so a larger one is rewritten.
 const MAX_CONVERTED_BYTES: u64 = 32 << 20;
+/// A rewrite copies the whole store, so one that has failed is not repeated sooner.
+const REWRITE_BACKOFF: Duration = Duration::from_secs(3_600);
+/// The store may grow by this much while an operator makes room for its copy.
+const MARGIN_MIB: u64 = 4;
 const RELEASED_PAGES_PER_STEP: i64 = 256;
 
 #[derive(Debug, Default)]
@@ -35,6 +41,20 @@ pub(super) struct ClaimSpace {
     available: AtomicI64,
     /// The state after the last scan, which need not be repeated while that lasts.
     scanned: Mutex<Option<State>>,
+    failed_rewrite: Mutex<Option<FailedRewrite>>,
+}
+
+#[derive(Debug)]
+struct FailedRewrite {
+    at: Instant,
+    error: StoreError,
+}
+
+/// A store that shares its disk with a folder, but cannot return free pages yet.
+struct Unconverted {
+    /// The space that the disk lacks for a copy of the store.
+    missing_bytes: u64,
+    needs_free_pages: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -121,6 +141,55 @@ impl Sqlite {
             .await?
             .map_err(|error| StoreError::Unavailable(error.to_string().into()))
     }
+
+    /// Rewrites a store that is too large to convert to incremental vacuum in place. Fails if that is
+    /// impossible while the folder is short of space.
+    pub(crate) async fn convert_for_claims(&self) -> Result<()> {
+        let Some(store) = self.call(|writer| unconverted(writer)).await? else {
+            return Ok(());
+        };
+
+        let mut failed = self.shared.claim_space.failed_rewrite.lock().await;
+        failed.take_if(|it| it.at.elapsed() >= REWRITE_BACKOFF);
+        if store.missing_bytes == 0 && failed.is_none() {
+            let error = self.rewrite().await.err();
+            *failed = error.map(|error| FailedRewrite {
+                at: Instant::now(),
+                error,
+            });
+        }
+
+        let remedy = match (store.missing_bytes, &*failed) {
+            _ if !store.needs_free_pages => return Ok(()),
+            (0, None) => return Ok(()),
+            (0, Some(failed)) => format!(
+                "The next attempt is within an hour, or after a restart: {}",
+                failed.error
+            ),
+            (bytes, _) => format!(
+                "Free or add {} MiB on its disk. The service then rewrites it, and returns that space.",
+                bytes.div_ceil(1 << 20) + MARGIN_MIB
+            ),
+        };
+        let cause =
+            "The store cannot return space to the claim check's folder until it is rewritten.";
+        Err(StoreError::Conflict(format!("{cause} {remedy}").into()))
+    }
+}
+
+fn unconverted(writer: &Writer) -> rusqlite::Result<Option<Unconverted>> {
+    let (db, owed) = (&writer.db, writer.shared.claim_space.owed());
+    if owed.is_none() || pragma(db, "auto_vacuum")? != 0 {
+        return Ok(None);
+    }
+
+    // The job that measures the disk reports its errors.
+    let status = writer.disk.as_ref().and_then(|it| it.status(db, owed).ok());
+    let used = used_bytes(db)?;
+    Ok(status.map(|status| Unconverted {
+        missing_bytes: used.saturating_sub(status.for_copy),
+        needs_free_pages: status.needs_free_pages,
+    }))
 }
 
 /// The device of the path, or of the folder in which it would be created.

@@ -5,9 +5,9 @@
 //!
 //! The original stays authoritative until one atomic rename, so a crash at any point loses nothing.
 //!
-//! A rewrite follows an erasure or a change of the encryption key. It needs disk space for the
-//! copy, which the dry run of an erasure checks, and it waits while another process has the file
-//! open.
+//! A rewrite follows an erasure, a change of the encryption key, or the addition of a claim-check
+//! folder. It needs disk space for the copy, which the dry run of an erasure checks, and it waits
+//! while another process has the file open.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -100,9 +100,10 @@ impl Sqlite {
 
     async fn copy_and_replace(&self, path: &Path) -> Result<()> {
         self.on_writer(path, begin).await?;
+        let shares_disk = self.shared.claim_space.owed().is_some();
         let waiting = Arc::new(());
         let (original, waiter) = (path.to_owned(), Arc::downgrade(&waiting));
-        spawn_blocking(move || take_snapshot(&original, waiter)).await??;
+        spawn_blocking(move || take_snapshot(&original, shares_disk, waiter)).await??;
 
         let (mut step, mut in_use_since) = (FIRST_STEP, None);
         loop {
@@ -166,9 +167,13 @@ fn begin(writer: &mut Writer, path: &Path) -> Result<()> {
 }
 
 /// Stops early if `waiter` is dropped, so that it does not delay a shutdown.
-fn take_snapshot(path: &Path, waiter: Weak<()>) -> Result<()> {
+/// If a claim-check folder `shares_disk`, the copy will be able to return its free pages.
+fn take_snapshot(path: &Path, shares_disk: bool, waiter: Weak<()>) -> Result<()> {
     let (mut db, copy) = (open::read_only(path)?, copy_of(path));
     db.progress_handler(1_000, Some(move || waiter.strong_count() == 0))?;
+    if shares_disk && open::pragma(&db, "auto_vacuum")? == 0 {
+        db.execute_batch("PRAGMA auto_vacuum = INCREMENTAL")?;
+    }
     db.execute("VACUUM INTO ?1", [copy.to_string_lossy()])?;
     Ok(File::open(copy)?.sync_all()?)
 }
