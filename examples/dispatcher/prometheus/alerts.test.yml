@@ -10,6 +10,7 @@ tests:
       - { series: 'ankusa_ingest_requests_total{outcome="rate_limited"}', values: 0x24 5x25 }
       - { series: 'ankusa_ingest_verify_failures_total', values: 0x24 5x25 }
       - { series: 'ankusa_quarantine_entries', values: 0x9 3x40 }
+      - { series: 'ankusa_problems{kind="tenants_failing", level="critical"}', values: 0x9 1x40 }
       - { series: 'ankusa_queue_oldest_due_age_seconds', values: 2x9 60+60x40 }
       - { series: 'ankusa_queue_dead', values: 0x9 1x40 }
       - { series: 'ankusa_ingest_requests_total{outcome="committed"}', values: 0+10x50 }
@@ -38,6 +39,7 @@ tests:
           - { labels: '{alertname="DispatcherTenantOverQuota"}', value: 1 }
           - { labels: '{alertname="DispatcherVerificationFails"}', value: 1 }
           - { labels: '{alertname="DispatcherQuarantineNotEmpty"}', value: 1 }
+          - { labels: '{alertname="DispatcherDestinationDown"}', value: 1 }
           - { labels: '{alertname="DispatcherDeliveryDelayed"}', value: 1 }
           - { labels: '{alertname="DispatcherDeadLetters"}', value: 1 }
           - { labels: '{alertname="DispatcherFiltersAllHooks"}', value: 1 }

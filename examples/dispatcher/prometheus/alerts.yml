@@ -40,6 +40,13 @@ groups:
         annotations:
           summary: Release or discard the quarantined requests before they expire.
 
+      - alert: DispatcherDestinationDown
+        expr: max by (job) (ankusa_problems{kind=~"sink_down|tenants_failing", level="critical"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A sink or a tenant receives no hooks. `dispatcher status` shows the last error.
+
       - alert: DispatcherDeliveryDelayed
         expr: max by (job) (ankusa_queue_oldest_due_age_seconds) > 300
         for: 5m

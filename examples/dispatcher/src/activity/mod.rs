@@ -41,6 +41,10 @@ use crate::model::{
     RejectionSample, Rejections, Result, Series, Tenant,
 };
 
+/// In `last_hooks`, this and a sink's id stand for the source in the row of a last delivery. No
+/// source can have such a name, so earlier releases ignore these rows.
+pub(crate) const DELIVERY_PREFIX: &str = "(sink) ";
+
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 const KEEP_MS: i64 = 3 * DAY_MS;
@@ -60,6 +64,7 @@ pub(crate) struct Recorder {
     rejection_keys: Mutex<sources::KeyBudget>,
     samples: samples::Samples,
     last_hooks: Buffer<sources::LastHook>,
+    last_deliveries: Buffer<sources::LastHook>,
     outages: Buffer<outages::Observation>,
     breakers: Mutex<outages::Tracker>,
     maintenance: Buffer<maintenance::Failures>,
@@ -233,6 +238,7 @@ async fn flush(db: &impl Recording, flush: Flush) -> Result<()> {
         recorder.maintenance.flush(db, flush).await,
         recorder.totals.flush(db, flush).await,
         recorder.last_hooks.flush(db, flush).await,
+        recorder.last_deliveries.flush(db, flush).await,
         recorder.rejections.flush(db, flush).await,
         recorder.outages.flush(db, flush).await,
         recorder.sinks.flush(db, flush).await,

@@ -5,10 +5,10 @@ use std::sync::PoisonError;
 
 use super::buffer::Entry;
 use super::series::Events;
-use super::{MAX_LISTED, MINUTE_MS, REJECTIONS, Recorder, Recording, samples};
+use super::{DELIVERY_PREFIX, MAX_LISTED, MINUTE_MS, REJECTIONS, Recorder, Recording, samples};
 use crate::database::filter::and;
 use crate::database::{Row, Statement, Value, values, with_rows};
-use crate::model::{Life, Rejection, RejectionSample, Rejections, Result, Tenant};
+use crate::model::{Life, Rejection, RejectionSample, Rejections, Result, SinkId, Tenant};
 
 /// How many distinct rejections a node stores per minute with their tenant, with their source alone,
 /// and with the name of a source that does not exist. Any others are stored by reason.
@@ -135,13 +135,27 @@ impl Entry for LastHook {
     }
 }
 
+/// `dispatch.enqueue` accepts names that no source can have, and that no index entry can hold.
+const MAX_KEY_BYTES: usize = 1_024;
+
 impl Recorder {
     pub(crate) fn hook(&self, source: String, tenant: String, at: i64) {
-        // `dispatch.enqueue` accepts names that no source can have, and that no index entry can hold.
-        const MAX_KEY_BYTES: usize = 1_024;
         if source.len() + tenant.len() <= MAX_KEY_BYTES {
             self.last_hooks
                 .add(Endpoint { source, tenant }, LastHook { at });
+        }
+    }
+
+    /// Records a tenant's successful delivery. It matters only after a failure, so a sink without
+    /// failures costs no writes.
+    pub(crate) fn delivery(&self, sink: &SinkId, tenant: &str, at: i64) {
+        let has_failed = self.stats().has_failures(sink, at);
+        if has_failed && tenant.len() <= MAX_KEY_BYTES {
+            let lane = Endpoint {
+                source: format!("{DELIVERY_PREFIX}{}", sink.text()),
+                tenant: tenant.to_owned(),
+            };
+            self.last_deliveries.add(lane, LastHook { at });
         }
     }
 

@@ -146,6 +146,13 @@ impl Stats {
         Some(self.sinks.get(sink)?.counts)
     }
 
+    /// Whether the sink has a pending retry, a dead letter or a recent error.
+    pub(super) fn has_failures(&self, sink: &SinkId, now: i64) -> bool {
+        self.sinks.get(sink).is_some_and(|sink| {
+            sink.counts.scheduled + sink.counts.dead > 0 || sink.recent_error(now).is_some()
+        })
+    }
+
     /// The sinks with pending deliveries that have failed.
     pub(crate) fn failing(&self) -> Vec<SinkId> {
         let sinks = self.sinks.iter();

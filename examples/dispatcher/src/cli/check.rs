@@ -8,8 +8,9 @@ use dispatch_api::routes::{NamedSink, SinkGuard, TenantRoutes};
 use futures_util::future::join_all;
 use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, verdict, warn};
 
-use crate::config::{Config, ConfigFile, Definitions, SinkFactory};
+use crate::config::{Config, ConfigFile, Definitions, SinkFactory, default_store};
 use crate::reload::{CheckStatus, SinkCheck, check_labelled, check_sinks};
+use crate::status::text::names;
 use crate::{notify, store};
 
 pub(super) async fn run(path: &Path, live: bool, registry: &Registry) -> Exit {
@@ -47,6 +48,7 @@ async fn check_destinations(config: &Config, instance: &str) -> Exit {
     let notified = config.definitions.notify.iter().flat_map(|it| &it.sinks);
     let tests = notified.map(|sink| test_notification(sink, instance, &config.services));
     let (mut checks, tests, probe) = tokio::join!(check_routes(config), join_all(tests), probe);
+    checks.extend(skipped_tenants(config).await);
     checks.extend(tests);
 
     for warning in checks.iter().flat_map(SinkCheck::labelled_warnings) {
@@ -95,6 +97,26 @@ async fn check_routes(config: &Config) -> Vec<SinkCheck> {
     }));
     checks.sort_by(|a, b| a.sink.cmp(&b.sink));
     checks
+}
+
+/// Names the tenants with API-managed definitions, so that a check of the file does not seem complete.
+async fn skipped_tenants(config: &Config) -> Option<SinkCheck> {
+    let mut observer = store::Observer::new(config.store.clone().unwrap_or_else(default_store));
+    let whose = match observer.poll().await {
+        Ok(stored) => {
+            let rows = stored.filter(|it| !it.definitions.is_empty())?.definitions;
+            let tenants = BTreeSet::from_iter(rows.iter().map(|row| &row.key.tenant));
+            names(&tenants, tenants.len())
+        }
+        Err(_) => "any tenant".to_owned(),
+    };
+
+    Some(SinkCheck {
+        sink: format!("API-managed sinks of {whose}"),
+        status: CheckStatus::Skipped,
+        detail: Some("check each with `dispatcher tenants set NAME FILE --dry-run`".to_owned()),
+        warnings: Vec::new(),
+    })
 }
 
 /// The instances of templates that the tenants of the file use, by label.

@@ -121,6 +121,12 @@ impl FileRoutes {
         self.owners.get(sink)?.as_deref()
     }
 
+    /// The sinks that only the routes of this tenant have.
+    pub(crate) fn sinks_of_only(&self, tenant: &str) -> impl Iterator<Item = &String> {
+        let owners = self.owners.iter();
+        owners.filter_map(move |(sink, owner)| (owner.as_deref() == Some(tenant)).then_some(sink))
+    }
+
     /// Whether any route has this sink.
     pub(super) fn uses(&self, sink: &str) -> bool {
         self.owners.contains_key(sink)

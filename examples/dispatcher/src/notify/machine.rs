@@ -117,6 +117,7 @@ impl Machine {
             Round::Overtaken => (None, Duration::ZERO, None),
             Round::StoreFailed(failure) => (None, Duration::ZERO, Some(*failure)),
         };
+
         if let Some(book) = &mut shared {
             let unsent = book.notices().filter(|it| !it.is_sent).map(|it| it.id);
             let unsent = HashSet::<EnvelopeId>::from_iter(unsent);
@@ -128,6 +129,7 @@ impl Machine {
             book.mark_sent(&self.sent);
             self.store.agreed_id = book.outage_id.or(self.store.agreed_id);
         }
+
         self.store
             .agreed_id
             .take_if(|id| Some(*id) == self.spent_id);
@@ -140,6 +142,7 @@ impl Machine {
         {
             self.spent_id = Some(resolved.problem_id);
         }
+
         let outage = Topic {
             kind: Kind::StoreUnavailable,
             scope: None,

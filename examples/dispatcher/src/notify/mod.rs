@@ -5,9 +5,8 @@
 //! The outages of each shared sink, and the rejections of each source in the configuration file, are
 //! separate problems. The sinks of single tenants and the API-managed sources share one problem per
 //! kind, as do more than three sinks that fail together. A message lists up to 100 sinks, sources and
-//! tenants each. A problem is sent again when it becomes critical, when its extent or the extent of
-//! its critical part doubles, or when the last message named none of its current sinks. A restart
-//! does not repeat a message.
+//! tenants each. A problem is sent again when it becomes critical, and at a limited rate when it
+//! affects a sink, source or tenant that has not been reported. A restart does not repeat a message.
 //!
 //! While a notification is being retried, later changes are not queued: the sink receives the current
 //! state once it works. The failure is itself a warning, which the other notification sinks receive.
@@ -15,9 +14,9 @@
 
 mod machine;
 mod notice;
+mod spread;
 #[cfg(test)]
 mod tests;
-mod trend;
 mod turn;
 mod watch;
 
@@ -132,6 +131,7 @@ impl Notifier<'_> {
             },
             after: settings.after,
         };
+
         let round = match timeout(ROUND_TIMEOUT, self.consult_store(settings, &rules)).await {
             Ok(Ok(round)) => round,
             Ok(Err(error)) => {
@@ -146,6 +146,7 @@ impl Notifier<'_> {
             // Nobody can write during an outage, so that says nothing about the leader.
             self.turn = Turn::default();
         }
+
         let attempts = self.decide(&rules, |machine, context| machine.conclude(context, round));
         // Another node may have sent the notice. A rejection stands until a success or a reload.
         self.inspector
@@ -158,6 +159,7 @@ impl Notifier<'_> {
                     && (error.class == ErrorClass::Permanent.as_str()
                         || self.machine.is_retrying(sink))
             });
+
         for attempt in attempts {
             let mut sinks = settings.sinks.iter();
             let sink = sinks.find(|sink| sink.name() == attempt.sink);
@@ -197,6 +199,7 @@ impl Notifier<'_> {
                 return self.follow(stored).await;
             }
         }
+
         let problems = self
             .inspector
             .scoped_problems(&settings.separate_sinks)
@@ -205,12 +208,14 @@ impl Notifier<'_> {
         if let Some(failure) = kinds.find(|it| it.kind == ProblemKind::StoreUnavailable) {
             return Ok(Round::StoreFailed(Box::new(failure.clone())));
         }
+
         let stored = self.load().await?;
         let now = self.started.elapsed();
         self.turn.observe(now, stored.revision);
         if !is_leader && !self.turn.is_available(now) {
             return self.follow(stored).await;
         }
+
         let book = self.decide(rules, |machine, context| {
             machine.plan(context, problems, &stored.book)
         });
@@ -298,6 +303,7 @@ impl Notifier<'_> {
                 }
             }
         }
+
         self.note(attempt, result.as_ref().err());
         self.has_attempted = true;
         let result = result.map_err(|error| error.class());
@@ -330,6 +336,7 @@ impl Notifier<'_> {
         if !self.has_attempted || self.inspector.store.backend().fault().is_some() {
             return;
         }
+
         let recording = async {
             loop {
                 let stored = self.load().await?;

@@ -1,10 +1,13 @@
 //! A notification, and the hook that carries it.
 
+use std::collections::BTreeSet;
+
 use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::HostServices;
 use serde::{Deserialize, Serialize};
 
+use super::spread::Affected;
 use crate::status::{Level, Problem, ProblemKind as Kind};
 
 /// The source of these hooks in messages and templates.
@@ -33,6 +36,13 @@ impl Problem {
         }
     }
 
+    /// Whether this is a throttle that has become the outage `current`.
+    pub(super) fn has_worsened_to(&self, current: &Self) -> bool {
+        self.kind == Kind::SinkThrottled
+            && (current.topic().kind, current.level) == (Kind::SinkDown, Level::Critical)
+            && !self.tenants.is_disjoint(&current.tenants)
+    }
+
     /// Whether `current` shows that this problem is not over.
     pub(super) fn is_continued_by(&self, current: &Self) -> bool {
         if self.topic().kind == Kind::SinkDown && current.kind == Kind::TenantPaused {
@@ -48,17 +58,26 @@ impl Problem {
         if self.scope != current.scope && !has_joined {
             return false;
         }
+
         if self.topic().kind != Kind::SinkDown {
-            return self.kind == current.kind;
+            return self.kind == current.kind || self.has_worsened_to(current);
         }
-        let is_same_sink = !self.sinks.is_disjoint(&current.sinks);
+
+        let is_mild = self.level < Level::Critical;
+        let is_same = !self.sinks.is_disjoint(&current.sinks)
+            && (self.kind != Kind::TenantsFailing || !self.tenants.is_disjoint(&current.tenants));
         match current.kind {
             Kind::SinkDown => true,
-            Kind::SinkPaused | Kind::DeliveryPaused | Kind::SinkThrottled => is_same_sink,
-            // After a restart, a sink that is down shows as one of these.
-            Kind::SinkFailing | Kind::BlockedKeys => is_same_sink || self.kind != Kind::SinkDown,
-            // A tenant that always fails must not hide that its sink has recovered.
-            Kind::TenantsFailing | Kind::NodeFailing => self.kind != Kind::SinkDown,
+            Kind::DeliveryPaused => !self.sinks.is_disjoint(&current.sinks),
+            Kind::SinkPaused | Kind::SinkThrottled => is_same,
+            // After a restart, a sink that is down can show as one of these.
+            Kind::SinkFailing | Kind::BlockedKeys => is_same || is_mild,
+            // A tenant that always fails must not hide that the rest of its sink has recovered.
+            Kind::TenantsFailing if self.kind == Kind::SinkDown => {
+                current.level == Level::Critical && self.tenants.is_subset(&current.tenants)
+            }
+            Kind::TenantsFailing => is_same || self.level <= current.level,
+            Kind::NodeFailing => is_mild,
             _ => false,
         }
     }
@@ -84,12 +103,9 @@ pub(super) struct Notice {
     pub(super) subject: Problem,
     /// The lowest `count` of the problem since.
     pub(super) lowest_count: i64,
-    /// The lowest lasting extent of its topic since. Absent if an earlier release stored it.
+    /// Those that were reported and have not recovered. Absent if an earlier release stored it.
     #[serde(default)]
-    pub(super) lowest_extent: Option<usize>,
-    /// The same for the critical problems alone.
-    #[serde(default)]
-    pub(super) lowest_critical_extent: Option<usize>,
+    pub(super) reported: Option<BTreeSet<Affected>>,
     pub(super) is_sent: bool,
 }
 
@@ -139,6 +155,7 @@ impl Sender {
             }
             Event::Resolved => ("problem.resolved", format!("Resolved. It was: {summary}")),
         };
+
         // Every node reports the store for itself.
         let host = match notice.subject.kind {
             Kind::StoreUnavailable => self.host.as_deref(),

@@ -8,7 +8,8 @@ use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
 
 use super::notice::{Event, Notice, Topic};
-use super::trend::Trend;
+use super::spread::{Affected, Changes, affected_by};
+use crate::status::text::names;
 use crate::status::{Level, Problem, ProblemKind as Kind};
 
 /// Observations that are further apart do not show that anything has lasted.
@@ -17,10 +18,13 @@ const MAX_GAP: Duration = Duration::from_secs(30);
 const WARM_UP: Duration = Duration::from_secs(10);
 /// Dead letters stay until someone acts, so further ones are reported, at most this often.
 const REMINDER_INTERVAL_MS: i64 = 3_600_000;
+/// A problem that spreads is sent again at most this often, or every five `after` if that is less.
+const SPREAD_INTERVAL: Duration = Duration::from_secs(300);
 /// More topics that open in one round probably have one cause, and share a message.
 const MAX_SEPARATE: usize = 3;
-/// Bounds the size of the stored book.
+/// These bound the size of the stored book.
 const MAX_STORED_NAMES: usize = 100;
+const MAX_AFFECTED: usize = 5_000;
 
 /// Precedes the id of the next outage among the names of the sinks, where earlier releases ignore it.
 const OUTAGE_KEY: &str = "(outage) ";
@@ -116,34 +120,14 @@ struct Timers {
     /// False for a problem that only another process has seen.
     was_seen: bool,
     absent_since: Option<Duration>,
-    /// Since when it has affected only other sinks than the notice names.
-    moved_since: Option<Duration>,
-    whole: Trend,
-    critical: Trend,
+    changes: Changes,
 }
 
 /// The problems of one topic.
 struct Group<'a> {
     worst: &'a Problem,
-    /// `worst`, with the sinks, sources and tenants of the others that reach the level of the rules.
-    whole: Problem,
-    /// Likewise with the critical ones, which must not disappear among many warnings.
-    critical: Problem,
-}
-
-impl Group<'_> {
-    fn critical_extent(&self) -> usize {
-        // A sink or source with a topic of its own may change its level any number of times.
-        match self.worst.level {
-            Level::Critical => self.critical.extent(),
-            _ => usize::from(self.worst.scope.is_some()),
-        }
-    }
-
-    fn has_left(&self, sinks: &BTreeSet<String>) -> bool {
-        let now = &self.whole.sinks;
-        self.worst.scope.is_none() && !sinks.is_empty() && !now.is_empty() && sinks.is_disjoint(now)
-    }
+    /// By the problems that reach the level of the rules.
+    affected: BTreeSet<Affected>,
 }
 
 impl Watch {
@@ -161,6 +145,7 @@ impl Watch {
             self.announced.clear();
         }
         self.observed_at = context.now;
+
         // Nothing keeps the timers of a sink current while a reload has removed it.
         let watched = context
             .rules
@@ -177,16 +162,16 @@ impl Watch {
         for &problem in &problems {
             let group = groups.entry(problem.topic()).or_insert_with(|| Group {
                 worst: problem,
-                whole: problem.clone(),
-                critical: problem.clone(),
+                affected: BTreeSet::new(),
             });
-            if problem.level == Level::Critical {
-                group.critical.include(problem);
-            }
             if problem.level >= context.rules.level {
-                group.whole.include(problem);
+                let room = MAX_AFFECTED - group.affected.len();
+                group
+                    .affected
+                    .extend(affected_by(problem).into_iter().rev().take(room));
             }
         }
+
         self.present
             .retain(|topic, _| groups.contains_key(topic) || !is_known(topic));
         for group in groups.values() {
@@ -196,14 +181,15 @@ impl Watch {
         for sink in &context.rules.sinks {
             let stored = book.sinks.remove(sink).unwrap_or_default().into_iter();
             let mut notices = BTreeMap::from_iter(stored.map(|it| (it.subject.topic(), it)));
+            continue_throttles(&mut notices, &groups);
             for (topic, notice) in &mut notices {
                 self.resolve(context, &problems, is_known(topic), notice);
-                let group = groups
-                    .get(topic)
-                    .filter(|it| it.worst.level >= context.rules.level);
-                self.record_extent(context, group, is_known(topic), notice);
+                if let Some(group) = groups.get(topic) {
+                    self.record_changes(context, group, is_known(topic), notice);
+                }
             }
             drop_partial_resolutions(&mut notices);
+
             let mut batches = BTreeMap::<_, Vec<Notice>>::new();
             for (topic, group) in &groups {
                 let is_own_failure =
@@ -251,50 +237,39 @@ impl Watch {
         since.is_some_and(|since| context.now - since >= context.rules.after)
     }
 
-    fn record_extent(
+    /// Also forgets those that have recovered, so that their next failure is reported.
+    fn record_changes(
         &mut self,
         context: &Context<'_>,
-        group: Option<&Group<'_>>,
+        group: &Group<'_>,
         is_known: bool,
         notice: &mut Notice,
     ) {
         if notice.event == Event::Resolved || !notice.is_sent {
             return;
         }
-        let timers = self.announced.entry(notice.id).or_default();
-        let (now, recovery) = (context.now, context.rules.after.max(WARM_UP));
-        let whole = group.map_or(1, |group| group.whole.extent());
-        let lowest_critical = usize::from(notice.subject.scope.is_some());
-        let critical = group.map_or(lowest_critical, Group::critical_extent);
-        for (trend, extent, lowest) in [
-            (&mut timers.whole, whole, &mut notice.lowest_extent),
-            (
-                &mut timers.critical,
-                critical,
-                &mut notice.lowest_critical_extent,
-            ),
-        ] {
-            trend.record(now, extent, is_known, recovery, lowest);
-        }
-        if group.is_some_and(|group| group.has_left(&notice.subject.sinks)) {
-            timers.moved_since.get_or_insert(now);
-        } else if is_known {
-            timers.moved_since = None;
-        }
+        let (now, current) = (context.now, &group.affected);
+        let reported = notice.reported.get_or_insert_with(|| current.clone());
+        let changes = &mut self.announced.entry(notice.id).or_default().changes;
+
+        let recovery = context.rules.after.max(WARM_UP);
+        reported.retain(|it| {
+            !is_known || current.contains(it) || !changes.has_lasted(it, now, recovery)
+        });
+        changes.record(now, reported, current);
     }
 
-    /// Whether it has doubled its extent, or moved to other sinks, for long enough.
+    /// Whether it has affected an unreported name for long enough, and may be sent again.
     fn has_spread(&self, context: &Context<'_>, group: &Group<'_>, last: &Notice) -> bool {
-        let Some(timers) = self.announced.get(&last.id) else {
-            return false;
-        };
-        let times = [
-            (timers.whole).doubled_since(group.whole.extent(), last.lowest_extent),
-            (timers.critical).doubled_since(group.critical_extent(), last.lowest_critical_extent),
-            (timers.moved_since).filter(|_| group.has_left(&last.subject.sinks)),
-        ];
-        let mut times = times.into_iter().flatten();
-        times.any(|since| context.now - since >= context.rules.after)
+        let (now, after) = (context.now, context.rules.after);
+        let interval = SPREAD_INTERVAL.min(5 * after).as_millis() as i64;
+        // The outage of a whole sink does not wait behind that of a tenant.
+        let is_allowed =
+            context.unix_ms - last.at >= interval || group.worst.kind < last.subject.kind;
+
+        let timers = self.announced.get(&last.id).filter(|_| is_allowed);
+        let mut affected = group.affected.iter();
+        timers.is_some_and(|it| affected.any(|name| it.changes.has_lasted(name, now, after)))
     }
 
     fn open(
@@ -303,7 +278,7 @@ impl Watch {
         group: &Group<'_>,
         last: Option<&Notice>,
     ) -> Option<Notice> {
-        let (problem, extent) = (group.worst, group.whole.extent());
+        let problem = group.worst;
         let has_lasted = |level| self.has_lasted(context, &problem.topic(), level);
         let is_due = match last {
             None => has_lasted(context.rules.level),
@@ -320,21 +295,18 @@ impl Watch {
         if !is_due {
             return None;
         }
+
+        let (label, known) = match last.filter(|last| last.subject.level >= problem.level) {
+            Some(last) => ("Newly", last.reported.clone().unwrap_or_default()),
+            None => ("Also", affected_by(problem)),
+        };
+        let others = BTreeSet::from_iter(group.affected.difference(&known).map(|it| &it.name));
         let mut subject = problem.clone();
-        if extent > problem.extent() {
-            let (sinks, sources, tenants) = (
-                &group.whole.sinks,
-                &group.whole.sources,
-                &group.whole.tenants,
-            );
-            let noun = match extent {
-                _ if extent == tenants.len() => "tenants",
-                _ if sinks.len() >= sources.len() => "sinks",
-                _ => "sources",
-            };
-            subject.summary += &format!(" In all, {extent} {noun} are affected.");
+        if !others.is_empty() {
+            subject.summary += &format!(" {label} affected: {}.", names(&others, others.len()));
         }
         subject.truncate(MAX_STORED_NAMES);
+
         let id = (context.new_id)();
         self.announced.entry(id).or_default().was_seen = true;
         Some(Notice {
@@ -347,8 +319,7 @@ impl Watch {
             at: context.unix_ms,
             subject,
             lowest_count: problem.count,
-            lowest_extent: Some(extent),
-            lowest_critical_extent: Some(group.critical_extent()),
+            reported: Some(group.affected.clone()),
             is_sent: false,
         })
     }
@@ -375,6 +346,7 @@ impl Watch {
             timers.absent_since = None;
             return;
         }
+
         if !is_known || !notice.is_sent {
             return;
         }
@@ -387,6 +359,25 @@ impl Watch {
             notice.event = Event::Resolved;
             notice.at = context.unix_ms;
             notice.is_sent = false;
+        }
+    }
+}
+
+/// Moves the notice of a throttle that has become an outage to that topic, so that both are one problem.
+fn continue_throttles(notices: &mut BTreeMap<Topic, Notice>, groups: &BTreeMap<Topic, Group<'_>>) {
+    for (topic, group) in groups {
+        let throttle = Topic {
+            kind: Kind::SinkThrottled,
+            ..topic.clone()
+        };
+        let has_worsened = |it: &Notice| it.is_sent && it.subject.has_worsened_to(group.worst);
+        if notices.get(&throttle).is_some_and(has_worsened)
+            && !groups.contains_key(&throttle)
+            && !notices.contains_key(topic)
+            && let Some(mut notice) = notices.remove(&throttle)
+        {
+            notice.subject.kind = Kind::SinkFailing;
+            notices.insert(topic.clone(), notice);
         }
     }
 }
@@ -404,12 +395,14 @@ fn merge(batch: &mut [Notice]) {
         "{} At least {others} more {noun} have the same problem.",
         first.subject.summary
     );
+
     let mut whole = first.subject.clone();
     batch
         .iter()
         .for_each(|notice| whole.include(&notice.subject));
     whole.truncate(MAX_STORED_NAMES);
     batch[0].subject = whole;
+
     let count = batch.iter().map(|notice| notice.subject.count).sum();
     for notice in batch {
         notice.problem_id = first.problem_id;

@@ -141,6 +141,13 @@ impl Live {
         sinks.map(|sink| sink.name.clone()).collect()
     }
 
+    /// The tenant's API-managed sinks, and those that the file routes only its hooks to.
+    pub(crate) fn exclusive_sinks(&self, tenant: &str) -> BTreeSet<String> {
+        let mut sinks = self.own_sinks(tenant);
+        sinks.extend(self.catalog().file.routes.sinks_of_only(tenant).cloned());
+        sinks
+    }
+
     /// The tenant that defines this sink through the API, if any.
     pub(crate) async fn owner_of_sink(&self, name: &str) -> Result<Option<String>, StoreError> {
         self.refresh().await?;

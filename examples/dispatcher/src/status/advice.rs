@@ -3,6 +3,9 @@
 use super::text::{duration, names};
 use crate::model::{RejectionSample, Rejections};
 
+/// A mismatch does not show which part of the signed content differs.
+pub(super) const CHECK_SIGNATURE: &str = "Check the secret, that no proxy changes the request, and http.public_url if the provider signs the URL.";
+
 pub(super) struct Advice {
     /// A clause.
     pub(super) cause: &'static str,
@@ -91,7 +94,7 @@ fn place(sample: &RejectionSample) -> Option<String> {
 /// The cause, and the remedy if there is no sample.
 fn in_general(reason: &str) -> (&'static str, &'static str) {
     match reason {
-        "no_match" => ("the signature does not match", "Check the secret."),
+        "no_match" => ("the signature does not match", CHECK_SIGNATURE),
         "missing_signature" => ("the signature is missing", "Set the secret at the sender."),
         "malformed_signature" => ("the signature is malformed", "Check the source's provider."),
         "timestamp_out_of_tolerance" => ("the timestamp is out of range", "Check the clock."),
@@ -114,7 +117,7 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
         "tenant_overload" => ("a tenant is over quota", "Reduce its backlog."),
         "quarantine_full" | "quarantine_rate_limited" => (
             "verification failed and the quarantine is at its limit",
-            "Check the secret.",
+            CHECK_SIGNATURE,
         ),
         "overload" | "store_unavailable" => (
             "the store could not take them",

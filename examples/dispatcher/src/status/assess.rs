@@ -25,6 +25,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
         Some(owner) => narrow(&mut status, &mut sinks, owner),
         None => nodes::problems(notes, &snapshot.sinks.broken),
     };
+
     let shown = sinks.iter().map(|sink| sink.status.clone());
     status.sinks = shown
         .map(|sink| nodes::with_notifications(sink, notes))
@@ -49,6 +50,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
         );
     }
     found.extend((is_incomplete && is_store_up).then(problems::incomplete));
+
     sinks.retain(|sink| !awaits_canary(sink, snapshot));
     found.extend(sink_problems::of_sinks(&sinks, sinks.len()));
     found.extend(problems::over_quota(&snapshot.over_quota));
@@ -62,6 +64,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
         found.push(routing::delivery_paused().with_sinks(held.map(|sink| &sink.name)));
     }
     found.extend((snapshot.owner.is_none() && sinks.is_empty()).then(problems::no_sinks));
+
     found.sort_by_key(|problem| (Reverse(problem.level), problem.kind));
     status.level = found.first().map_or(Level::Ok, |worst| worst.level);
     status.problems = found;
@@ -115,6 +118,7 @@ fn of_records(records: &Records, now: i64) -> Vec<Problem> {
     found.extend(rejections::only_quarantining(&quarantine.streaks, rejected));
     let not_found = records.not_found.iter();
     found.extend(not_found.map(|(cause, group)| cause.describe(group, now)));
+
     found.extend(routing::missing_routes(
         &records.unrouted,
         records.is_unrouted_partial,
@@ -142,10 +146,12 @@ fn narrow(status: &mut Status, sinks: &mut Vec<Assessed>, owner: &Owner) -> Vec<
     let shared = sinks.extract_if(.., |sink| !owner.sinks.contains_key(&sink.status.name));
     let found = shared.filter_map(|sink| sink_problems::shared_sink(&sink, &tenant.name));
     let found = found.collect();
+
     for Assessed { status: sink, .. } in sinks.iter_mut() {
         let dead_letters = owner.sinks[&sink.name];
         tenants::limit_to_life(sink, tenant.life, dead_letters, status.at);
     }
+
     // The store's count is capped, but those of the sinks are exact.
     status.waiting = owner
         .pending
@@ -174,7 +180,7 @@ fn sum_series<'a>(all: impl Iterator<Item = &'a Vec<u32>>) -> Vec<u32> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, HashMap};
+    use std::collections::{BTreeMap, BTreeSet, HashMap};
     use std::sync::Arc;
 
     use super::*;
@@ -203,8 +209,9 @@ mod tests {
                 configured: Vec::new(),
                 broken: Vec::new(),
                 paused_tenants: BTreeMap::new(),
+                sinks_of_paused_tenants: BTreeSet::new(),
                 retries: Some(Arc::new(Retries::none(0))),
-                evidence: HashMap::new(),
+                reports: HashMap::new(),
                 notes: BTreeMap::new(),
                 lacks_peers: false,
                 are_nodes_paused: false,
@@ -314,13 +321,17 @@ mod tests {
         let advice = |snapshot: &Snapshot| assess(snapshot).status.problems.remove(0).advice;
         assert_eq!(
             advice(&snapshot),
-            "acme:out: QueueDoesNotExist: create the queue."
+            "The oldest hook has been due for 2 min: check the destination. \
+             acme:out: QueueDoesNotExist: create the queue."
         );
         let sink = &mut snapshot.sinks.overview.sinks[0];
         (sink.delivered_at, sink.delivered[SERIES_MINUTES - 1]) = (110_000, 1);
+        sink.lanes.add(&"globex".into(), 119_000);
+        let problem = assess(&snapshot).status.problems.remove(0);
+        assert_eq!(problem.summary, "1 tenant is lagging at acme:out: acme.");
         assert_eq!(
-            advice(&snapshot),
-            "The backlog is draining. If it keeps growing, speed up the destination."
+            problem.advice,
+            "The oldest hook has been due for 2 min: check the destination."
         );
     }
 

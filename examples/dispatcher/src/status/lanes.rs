@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::LAGGING_AFTER_MS;
 use super::types::{Lane, SinkHealth};
+use super::{LAGGING_AFTER_MS, down};
 use crate::store::report::{
     FAILING_AFTER_MS, LimitedBy, Retries, Retry, SinkReport, Summary, Trouble, TroubleState,
     tenant_name,
@@ -21,16 +21,16 @@ const WORKING_MS: i64 = 60_000;
 /// How late a node may notice its own delivery in the counts of all nodes.
 const NOTICE_MS: i64 = 2_000;
 
-/// The reports of the nodes about one sink.
+/// The reports of the nodes about one sink: their circuit breakers, last errors and limits.
 #[derive(Clone, Default)]
-pub(super) struct Evidence {
+pub(super) struct NodeReports {
     /// By the id of the node, which is absent on SQLite. This node's is first, if it has one.
-    pub(super) reports: Vec<(Option<i64>, SinkReport)>,
+    pub(super) by_node: Vec<(Option<i64>, SinkReport)>,
     /// This node's limit on requests in flight.
     pub(super) concurrency: Option<usize>,
 }
 
-/// What the evidence says about a sink.
+/// The conclusions about a sink, from the reports of the nodes and the stored failures.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     /// The most urgent first.
@@ -56,13 +56,13 @@ pub(super) struct Findings {
     pub(super) is_incomplete: bool,
 }
 
-impl Evidence {
+impl NodeReports {
     fn summaries(&self) -> impl Iterator<Item = &Summary> {
-        self.reports.iter().map(|(_, report)| &report.summary)
+        self.by_node.iter().map(|(_, report)| &report.summary)
     }
 
     fn troubles(&self) -> impl Iterator<Item = &Trouble> {
-        let reports = self.reports.iter();
+        let reports = self.by_node.iter();
         reports.flat_map(|(_, report)| report.lanes.values())
     }
 
@@ -75,8 +75,36 @@ impl Evidence {
     }
 
     fn has_trouble(&self, tenant: &str) -> bool {
-        let mut reports = self.reports.iter();
+        let mut reports = self.by_node.iter();
         reports.any(|(_, report)| report.lanes.contains_key(tenant))
+    }
+
+    /// The active tenants that are down by their histories, with their last errors.
+    fn down_tenants(
+        &self,
+        sink: &SinkState,
+        retries: &Retries,
+        is_active: impl Fn(&str) -> bool,
+    ) -> BTreeMap<Arc<str>, LastError> {
+        let mut lanes = retries
+            .histories
+            .get(&sink.name)
+            .cloned()
+            .unwrap_or_default();
+        lanes.retain(|tenant, _| is_active(tenant));
+
+        // A node may have tried another hook since the oldest one.
+        for (tenant, history) in &mut lanes {
+            let troubles = self
+                .by_node
+                .iter()
+                .filter_map(|(_, it)| it.lanes.get(tenant));
+            let errors = troubles
+                .map(|it| it.error.clone())
+                .chain(history.error.take());
+            history.error = errors.max_by_key(|error| error.at);
+        }
+        down::tenants(&lanes, sink.delivered_at, retries.read_at)
     }
 
     pub(super) fn assess(
@@ -86,13 +114,15 @@ impl Evidence {
         paused_tenants: &BTreeMap<Arc<str>, i64>,
         now: i64,
     ) -> Findings {
-        for (_, report) in &mut self.reports {
+        for (_, report) in &mut self.by_node {
             report.lanes.retain(|tenant, trouble| {
                 !retries.is_some_and(|retries| retries.has_ended(&sink.name, tenant, trouble))
             });
         }
         let is_active =
             |tenant: &str| sink.paused_at.is_none() && !paused_tenants.contains_key(tenant);
+        let down = retries.map_or_else(BTreeMap::new, |it| self.down_tenants(sink, it, is_active));
+
         let stored = retries.and_then(|retries| retries.sinks.get(&sink.name));
         // The counts may be newer.
         let stored = stored
@@ -118,31 +148,28 @@ impl Evidence {
         let is_open = self.summaries().any(|node| node.open_until.is_some());
         // Tenants that were already failing at the last delivery say nothing new about the sink,
         // however long the others stay quiet.
-        let last_onset = self.troubles().map(|trouble| trouble.error.since).max();
+        let errors = self.troubles().map(|it| &it.error).chain(down.values());
+        let last_onset = errors.map(|error| error.since).max();
         let has_outlasted = last_onset.is_some_and(|at| at < sink.delivered_at - NOTICE_MS);
 
         let is_alone = |tenant: &Arc<str>| {
-            let reports = self.reports.iter();
-            reports
-                .filter(|(_, other)| other.lanes.contains_key(tenant))
-                .count()
-                == 1
+            let reports = self.by_node.iter();
+            let nodes = reports.filter(|(_, other)| other.lanes.contains_key(tenant));
+            nodes.count() == 1 && !down.contains_key(tenant)
         };
-        let failing_nodes = self.reports.iter().filter_map(|(node, report)| {
+        let failing_nodes = self.by_node.iter().filter_map(|(node, report)| {
             let mut lanes = report.lanes.iter().filter(|(tenant, _)| is_active(tenant));
             let is_down = lanes
                 .any(|(tenant, trouble)| trouble.state == TroubleState::Down && is_alone(tenant));
             node.filter(|_| is_delivering && is_down && !works(&report.summary))
         });
-        let mut troubled = self
-            .reports
-            .iter()
-            .flat_map(|(_, report)| report.lanes.keys());
+
+        let mut troubled = self.by_node.iter().flat_map(|(_, it)| it.lanes.keys());
         let unhindered = self
             .due(sink)
             .filter(|(tenant, _)| is_active(tenant) && !self.has_trouble(tenant));
         Findings {
-            lanes: self.lanes(sink, stored, is_active, now),
+            lanes: self.lanes(sink, stored, &down, is_active, now),
             is_working: is_delivering || (has_outlasted && !is_open),
             is_open,
             failing_nodes: failing_nodes.map(|node| node.to_string()).collect(),
@@ -151,7 +178,7 @@ impl Evidence {
             is_blocked: sink.blocked_keys > 0
                 && (!blocked.is_empty() || blocked_and_paused.is_empty()),
             blocked,
-            is_failing_now: troubled.any(|tenant| is_active(tenant)),
+            is_failing_now: !down.is_empty() || troubled.any(|tenant| is_active(tenant)),
             backlog_ms: unhindered.map(|(_, due)| now - due).fold(0, i64::max),
             is_incomplete: retries.is_none(),
         }
@@ -161,6 +188,7 @@ impl Evidence {
         &self,
         sink: &SinkState,
         retries: impl Iterator<Item = (&'a Arc<str>, &'a Retry)>,
+        down: &BTreeMap<Arc<str>, LastError>,
         is_active: impl Fn(&str) -> bool,
         now: i64,
     ) -> Vec<Lane> {
@@ -170,19 +198,20 @@ impl Evidence {
             lane.oldest_due_ms = lane.oldest_due_ms.max(now - due);
             lane.next_try_at = Some(due).filter(|due| now < *due);
         }
-        for (node, report) in &self.reports {
+        for (node, report) in &self.by_node {
             for (tenant, trouble) in &report.lanes {
-                add_trouble(
-                    lane_of(&mut lanes, sink, Arc::clone(tenant)),
-                    *node,
-                    trouble,
-                    now,
-                );
+                let lane = lane_of(&mut lanes, sink, Arc::clone(tenant));
+                add_trouble(lane, *node, trouble, now);
             }
         }
         for (tenant, retry) in retries {
             add_retry(lane_of(&mut lanes, sink, Arc::clone(tenant)), retry, now);
         }
+        for (tenant, error) in down {
+            let lane = lane_of(&mut lanes, sink, Arc::clone(tenant));
+            (lane.state, lane.last_error) = (SinkHealth::Down, Some(error.clone()));
+        }
+
         for (tenant, lane) in &mut lanes {
             if !is_active(tenant) {
                 lane.state = SinkHealth::Paused;
@@ -223,11 +252,7 @@ fn add_trouble(lane: &mut Lane, node: Option<i64>, trouble: &Trouble, now: i64) 
     let next_probe = trouble.next_try_at.filter(|at| now < *at);
     lane.next_try_at = lane.next_try_at.max(next_probe);
     lane.nodes.extend(node.map(|node| node.to_string()));
-    if lane
-        .last_error
-        .as_ref()
-        .is_none_or(|last| last.at < trouble.error.at)
-    {
+    if lane.last_error.as_ref().map(|last| last.at) < Some(trouble.error.at) {
         lane.last_error = Some(trouble.error.clone());
     }
 }
@@ -353,15 +378,15 @@ mod tests {
                 1,
             ),
         ] {
-            let evidence = Evidence {
-                reports,
+            let reports = NodeReports {
+                by_node: reports,
                 concurrency: None,
             };
             let sink = SinkState {
                 delivered_at: NOW - delivered_ago * 1_000,
                 ..SinkState::default()
             };
-            let found = evidence.assess(&sink, None, &BTreeMap::new(), NOW);
+            let found = reports.assess(&sink, None, &BTreeMap::new(), NOW);
             assert_eq!(found.is_working, is_working, "{case}");
             assert_eq!(found.failing_nodes.concat(), nodes, "{case}");
             assert_eq!(

@@ -1,9 +1,32 @@
 //! The one status behind the API, the commands, the dashboard, the metrics and the notifications.
 //!
-//! `gather` reads a snapshot, and `assess` derives the states and problems from it without I/O.
+//! # Terms
+//!
+//! - A *lane* is the deliveries of one tenant at one sink.
+//! - A *report* is one node's view of a sink: its circuit breakers, last errors and limits. It is
+//!   prompt, but ends with the node's process.
+//! - A *history* is the store's record of a lane: its failures and its last success on any node.
+//! - A node's *notes* are facts about the node itself, such as a failed reload.
+//! - A *snapshot* has all of these and the store's counts. `gather` reads it, and `assess` derives
+//!   the status from it without I/O.
+//! - Each lane and sink has one *state*, such as `failing`.
+//! - A *problem* describes a cause to the operator, with a level, the affected names and a remedy.
+//!
+//! # Example
+//!
+//! The sink `main` delivers for `globex`, but has throttled every hook of `acme` for four minutes.
+//!
+//! 1. `gather` reads this node's report, in which `acme` is throttled, and the history of that lane:
+//!    several pending hooks, and no success since the oldest one first failed.
+//! 2. `down` finds that this has lasted for over three minutes, so `lanes` gives the lane the state
+//!    `down` instead of `throttled`.
+//! 3. `sinks` gives `main` the state `failing`, because it still serves another tenant.
+//! 4. `sink_problems` reports the smallest scope that explains this, as a critical problem with the
+//!    lane's last error: "1 tenant is down at main: acme."
 
 mod advice;
 mod assess;
+mod down;
 mod gather;
 mod lanes;
 mod metrics;
@@ -19,7 +42,7 @@ mod snapshot;
 mod tenants;
 #[cfg(test)]
 mod tests;
-mod text;
+pub(crate) mod text;
 mod types;
 
 use std::collections::BTreeSet;

@@ -94,12 +94,6 @@ impl Problem {
         self
     }
 
-    /// The number of its sinks, sources or tenants, whichever is largest, and at least 1.
-    pub(crate) fn extent(&self) -> usize {
-        let (sinks, sources, tenants) = (self.sinks.len(), self.sources.len(), self.tenants.len());
-        sinks.max(sources).max(tenants).max(1)
-    }
-
     /// Adds the sinks, sources and tenants of `other`.
     pub(crate) fn include(&mut self, other: &Self) {
         self.sinks.extend(other.sinks.iter().cloned());

@@ -1,8 +1,8 @@
 //! Decides what is a problem, how urgent it is, and what to do about it.
 
-use super::problem::{Level, Problem, ProblemKind as Kind};
+use super::problem::{Level, Problem, ProblemKind as Kind, set_of};
 use super::snapshot::Snapshot;
-use super::text::{argument, counted, duration, is_or_are, names, number};
+use super::text::{argument, counted, duration, is_or_are, names, number, tenants_are};
 use super::types::Status;
 use crate::model::{Eviction, MaintenanceFailure, OverQuota, Replay, ReplayState};
 use crate::reload::Broken;
@@ -33,6 +33,7 @@ fn readiness(status: &Status) -> Option<Problem> {
             "Pending hooks stay in the store.",
         ));
     }
+
     let (cause, remedy) = match status.reason.as_deref()? {
         "no_space" => (
             "the disk is nearly full",
@@ -52,6 +53,7 @@ fn readiness(status: &Status) -> Option<Problem> {
         ),
         _ => ("the store is unavailable", "Check the server's log."),
     };
+
     let summary = format!("New hooks are rejected: {cause}.");
     let advice = format!("{remedy} Then request a redelivery from senders that do not retry.");
     Some(Problem::new(
@@ -85,6 +87,7 @@ pub(super) fn replays(all: &[Replay]) -> Option<Problem> {
     });
     let count = causes.clone().count() as i64;
     let (level, replay, cause) = causes.max_by_key(|(level, ..)| *level)?;
+
     let summary = format!(
         "{} {} not progressing.",
         counted(count, "replay"),
@@ -125,12 +128,7 @@ fn broken(all: &[Broken]) -> Option<Problem> {
 
 fn paused_tenants(tenants: &[String], waiting: i64) -> Option<Problem> {
     let (first, count) = (tenants.first()?, tenants.len() as i64);
-    let summary = format!(
-        "{} {} paused: {}.",
-        counted(count, "tenant"),
-        is_or_are(count),
-        names(tenants, tenants.len())
-    );
+    let summary = tenants_are("paused", &set_of(tenants));
     let advice = "Hooks stay pending until the tenant is resumed.";
     // The pending hooks may be those of other tenants, but a forgotten pause must not go unnoticed.
     let level = Level::warning_if(waiting > 0);
@@ -143,26 +141,22 @@ fn paused_tenants(tenants: &[String], waiting: i64) -> Option<Problem> {
 
 pub(super) fn over_quota(all: &[OverQuota]) -> Option<Problem> {
     let (first, count) = (all.first()?, all.len() as i64);
-    let summary = format!(
-        "{} {} over quota, so new hooks are rejected: {}.",
-        counted(count, "tenant"),
-        is_or_are(count),
-        names(all.iter().map(|over| &over.tenant_id), all.len())
-    );
+    let tenants = set_of(all.iter().map(|over| &over.tenant_id));
+    let summary = tenants_are("over quota, so new hooks are rejected", &tenants);
     let advice = format!(
         "The backlog of {} has {} of {} bytes. Deliver or discard it, or raise the quota.",
         first.tenant_id,
         number(first.backlog_bytes as i64),
         number(first.max_backlog_bytes as i64)
     );
+
     Some(Problem {
         command: Some(format!(
             "dispatcher status --tenant {}",
             argument(&first.tenant_id)
         )),
         count,
-        ..Problem::new(Kind::OverQuota, Level::Critical, summary, advice)
-            .with_tenants(all.iter().map(|over| &over.tenant_id))
+        ..Problem::new(Kind::OverQuota, Level::Critical, summary, advice).with_tenants(tenants)
     })
 }
 
@@ -191,9 +185,10 @@ pub(super) fn retention(evictions: &[Eviction], is_disk_low: bool, now: i64) -> 
             true => "Filtered hooks, which no sink has received,",
             false => "Delivered hooks",
         };
-        let age = duration(worst.age_ms);
-        format!("{hooks} are deleted after {age}, before store.keep has passed.")
+        let (age, ago) = (duration(worst.age_ms), duration((now - worst.at).max(0)));
+        format!("{hooks} were deleted after only {age}, most recently {ago} ago.")
     });
+
     if is_disk_low {
         let summary = "The store's disk is running out of space.";
         let next = "If it fills further, delivered hooks are deleted early.";
@@ -206,8 +201,9 @@ pub(super) fn retention(evictions: &[Eviction], is_disk_low: bool, now: i64) -> 
             advice,
         ));
     }
+
     let level = Level::warning_if(worst?.is_undelivered);
-    let advice = "The store is short of space, so replays reach back only that far. Raise store.keep_bytes, free disk space, or discard dead letters.";
+    let advice = "The store was short of space before store.keep had passed, so they cannot be replayed. If this continues, raise store.keep_bytes, free disk space, or discard dead letters.";
     Some(Problem::new(Kind::Retention, level, deletion?, advice))
 }
 
@@ -229,6 +225,7 @@ pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Probl
             problem.with_tenants(known.into_iter().flat_map(|it| &it.tenants))
         }
     };
+
     let (sinks, tenants) = (&problem.sinks, &problem.tenants);
     let mut summary = problem.summary.clone();
     if tenants.iter().any(|tenant| tenant != "default") {
@@ -237,6 +234,7 @@ pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Probl
     if !sinks.is_empty() {
         summary += &format!(" at {}", names(sinks, sinks.len()));
     }
+
     let latest = known.and_then(|it| it.latest.as_ref()).map(|letter| {
         let code = letter.code.as_ref().unwrap_or(&letter.error_class);
         let reason = letter.reason.trim_end_matches('.');

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::REJECTION_WINDOW_MS;
-use super::advice::{Advice, advise, explain};
+use super::advice::{Advice, CHECK_SIGNATURE, advise, explain};
 use super::problem::{Level, Problem, ProblemKind, set_of};
 use super::snapshot::{NotFound, NotesByNode, Quarantine};
 use super::text::{counted, duration, is_or_are, names};
@@ -42,6 +42,7 @@ pub(super) fn problems(all: &[Rejections], quarantine: &Quarantine, now: i64) ->
             }
         }
     }
+
     let (mut found, mut held) = (Vec::new(), Vec::new());
     for ((source, _, quarantined), group) in groups {
         let level = match quarantined {
@@ -57,6 +58,7 @@ pub(super) fn problems(all: &[Rejections], quarantine: &Quarantine, now: i64) ->
         };
         found.push(describe(&group, level, now));
     }
+
     found.sort_by_key(|problem| Reverse((problem.level, problem.count)));
     let rest = found.split_off(found.len().min(MAX_PROBLEMS));
     found.extend(describe_rest(&rest));
@@ -114,6 +116,7 @@ impl NotFound {
         if tenant_of(path).is_some_and(is_deleted) {
             return Some(Self::Deleted);
         }
+
         // While the nodes differ, one with the active file knows the newer file only by its effects.
         let is_active = rollout
             .nodes
@@ -124,11 +127,12 @@ impl NotFound {
         let behind_since = rollout.differs_since.filter(|_| is_active && has_canary);
         if sources.find(tenant, name).is_ok() {
             let is_over = behind_since.is_none_or(|since| rejected.last_at < since);
-            return is_over.then_some(Self::Added);
+            return is_over.then_some(Self::ConfiguredLater);
         }
         if behind_since.is_some() && rejected.last_hook_at >= behind_since {
-            return Some(Self::Added);
+            return Some(Self::ConfiguredLater);
         }
+
         let shared = sources.find(None, name).ok().filter(|_| tenant.is_some())?;
         shared.source.tenant().is_none().then_some(Self::Undeclared)
     }
@@ -137,9 +141,10 @@ impl NotFound {
         let group = Vec::from_iter(group);
         let paths = group.iter().filter_map(|it| it.source_id.as_deref());
         let named = set_of(paths.filter_map(|path| match self {
-            Self::Added => Some(path),
+            Self::ConfiguredLater => Some(path),
             _ => tenant_of(path),
         }));
+
         let (kind, what, advice) = match self {
             Self::Undeclared => (
                 ProblemKind::UnknownTenant,
@@ -155,12 +160,13 @@ impl NotFound {
                 "a deleted tenant",
                 "They end when the webhook is removed at the sender.".to_owned(),
             ),
-            Self::Added => (
+            Self::ConfiguredLater => (
                 ProblemKind::UnknownSource,
                 "a source or tenant that the node did not have yet",
                 REDELIVER.to_owned(),
             ),
         };
+
         let (count, level) = (total(&group), Level::warning_if(self == Self::Undeclared));
         let (requests, period) = (counted(count, "rejected request"), period(&group, now));
         let list = names(&named, named.len());
@@ -169,7 +175,7 @@ impl NotFound {
             command: Some(COMMAND.to_owned()),
             count,
             ..Problem::new(kind, level, summary, advice)
-                .with_tenants(named.iter().filter(|_| self != Self::Added))
+                .with_tenants(named.iter().filter(|_| self != Self::ConfiguredLater))
         }
     }
 }
@@ -231,6 +237,7 @@ fn describe(group: &[&Rejections], level: Level, now: i64) -> Problem {
     let period = period(group, now);
     let summary =
         format!("{subject} {verb} {requests}{senders} in the last {period}: {cause} ({reason}).");
+
     let is_misdirected = last_sample(group).is_some_and(|sample| !sample.resembles.is_empty());
     let advice = match (level, first.quarantined) {
         (_, true) => "None of them is still in the quarantine.".to_owned(),
@@ -241,6 +248,7 @@ fn describe(group: &[&Rejections], level: Level, now: i64) -> Problem {
         (Level::Info, false) => "It has accepted hooks since.".to_owned(),
         (_, false) => format!("{remedy} Then request a redelivery if the sender does not retry."),
     };
+
     Problem {
         command: Some(COMMAND.to_owned()),
         count,
@@ -260,6 +268,7 @@ fn describe_quarantine(quarantine: &Quarantine, held: &[Vec<&Rejections>]) -> Op
     let count = quarantine.size;
     let (requests, verb) = (counted(count, "request"), is_or_are(count));
     let summary = format!("{requests} failed verification and {verb} quarantined.");
+
     let advice = match held.iter().max_by_key(|group| total(group)) {
         None => "If a secret is wrong, correct it and release them. Otherwise discard them.".into(),
         Some(group) => {
@@ -276,6 +285,7 @@ fn describe_quarantine(quarantine: &Quarantine, held: &[Vec<&Rejections>]) -> Op
             )
         }
     };
+
     // Older requests in the quarantine may have another source or tenant.
     let only = held
         .first()
@@ -304,20 +314,23 @@ pub(super) fn only_quarantining(
         *broken.keys().next()?,
         broken.values().copied().sum::<i64>(),
     );
+
     let summary = format!(
         "Every request to {} is quarantined: {} since the last accepted hook.",
         names(broken.keys(), broken.len()),
         counted(count, "request")
     );
+
     let of_first = rejected
         .iter()
         .filter(|it| it.quarantined && it.source_id.as_ref() == Some(first));
     let explanation = match of_first.max_by_key(|it| it.last_at) {
         Some(last) => advise(last),
-        None => "Check the secret.".to_owned(),
+        None => CHECK_SIGNATURE.to_owned(),
     };
     let advice =
         format!("{explanation} Then release them before they expire: the sender will not retry.");
+
     Some(Problem {
         command: Some("dispatcher quarantine list".to_owned()),
         count,
@@ -395,6 +408,7 @@ fn describe_strays(strays: &[&Rejections]) -> Option<Problem> {
     let mut seen = BTreeSet::new();
     let mut labels: Vec<String> = strays.iter().map(label).collect();
     labels.retain(|label| seen.insert(label.clone()));
+
     let summary = format!(
         "{} in the last hour: {}.",
         counted(count, "stray request"),

@@ -27,6 +27,7 @@ pub(super) fn missing_routes(groups: &[Unrouted], is_partial: bool) -> Option<Pr
     let shown = |source: &str| String::from_iter(source.escape_debug().take(MAX_SOURCE_CHARS));
     let sources = BTreeSet::from_iter(groups.iter().map(|group| shown(&group.source)));
     let tenants = BTreeSet::from_iter(groups.iter().map(|group| tenant_name(&group.tenant)));
+
     let summary = format!(
         "{}{} of {} {} waiting for a route from {}: {}.",
         if is_partial { "At least " } else { "" },
@@ -39,6 +40,7 @@ pub(super) fn missing_routes(groups: &[Unrouted], is_partial: bool) -> Option<Pr
     let advice = "Configure the source and the tenant, or correct the call of dispatch.enqueue. \
                   After a rollback, the hooks of the canary's tenants wait five minutes for its return. \
                   Hooks without a route become dead letters.";
+
     let problem = Problem::new(Kind::UnknownSource, Level::Warning, summary, advice);
     Some(Problem {
         command: Some(format!(
@@ -83,6 +85,7 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
     let mut is_urgent = rollout
         .differs_since
         .is_some_and(|since| now - since > STUCK_AFTER_MS);
+
     let (summary, advice) = if let Some(pending) = voters(&|node| !node.is_active) {
         let active = voters(&|node| node.is_active);
         is_urgent |= rollout.is_holding || active.is_none();
@@ -122,11 +125,8 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
             "Each node sends pending hooks to its own destination. Finish the rollout, or roll it back.",
         )
     };
-    let level = if is_urgent {
-        Level::Warning
-    } else {
-        Level::Info
-    };
+
+    let level = Level::warning_if(is_urgent);
     Some(Problem::new(Kind::Rollout, level, summary, advice))
 }
 
@@ -173,6 +173,7 @@ fn transfers(rollout: &Rollout, now: i64) -> Option<Problem> {
     {
         return None;
     }
+
     let backlogs = counted(rollout.transfers as i64, "backlog");
     let mut summary = format!(
         "A route change has been moving {backlogs} for {}.",
@@ -184,6 +185,7 @@ fn transfers(rollout: &Rollout, now: i64) -> Option<Problem> {
             names(held, held.len())
         );
     }
+
     let advice = match nodes(rollout, |node| rollout.lagging.contains(&node.id)) {
         Some(nodes) => format!("The change has not been confirmed by {nodes}: check or stop them."),
         None => {
@@ -211,6 +213,7 @@ pub(super) fn all_filtered(all: &AllFiltered) -> Option<Problem> {
     };
     let (first, _) = named.first_key_value()?;
     let hooks = counted(named.values().sum::<u64>() as i64, "hook");
+
     let summary = format!(
         "Filters have rejected every hook of {}: {hooks} so far.",
         names(named.keys(), named.len())

@@ -24,12 +24,14 @@ pub(super) fn problems(
     {
         problem.scope.clone_from(&problem.sink);
     }
+
     let total = sinks.len();
     found.extend(by_scope(
         sinks,
         |sink| separate_sinks.get(&sink.status.name).cloned(),
         |sinks| sink_problems::of_sinks(&sinks, total),
     ));
+
     if let Some(records) = &snapshot.records {
         found.extend(of_sources(&records.rejected, &is_file_source, status.at));
         found.extend(by_scope(

@@ -5,58 +5,53 @@ use std::collections::BTreeSet;
 use super::LAGGING_AFTER_MS;
 use super::problem::{Level, Problem, ProblemKind as Kind, set_of};
 use super::sinks::{Assessed, FAILING, THROTTLED, summarize};
-use super::text::{argument, cause, counted, duration, is_or_are, names, number};
+use super::text::{argument, cause, counted, duration, is_or_are, names, number, tenants_are};
 use super::types::{Lane, SinkGroup, SinkHealth, SinkStatus};
 use crate::store::LastError;
 use crate::store::report::LimitedBy;
 
 const THROTTLE_ADVICE: &str =
     "The destination asked for a delay. If this persists, raise its limit.";
-const DRAINING_ADVICE: &str =
-    "The backlog is draining. If it keeps growing, speed up the destination.";
 const BACKOFF_ADVICE: &str =
     "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
 
 /// `total` is the number of all sinks.
 pub(super) fn of_sinks(sinks: &[Assessed], total: usize) -> Vec<Problem> {
-    let whole = Vec::from_iter(sinks.iter().filter(|sink| {
-        // Its limit is the better explanation.
-        let is_limited = sink.status.lagging && sink.status.limited_by.is_some();
-        !sink.is_partly_affected() && !is_limited && !sink.status.is_held()
-    }));
+    let is_whole = |sink: &&Assessed| !sink.is_partly_affected() && !sink.status.is_held();
+    let whole = Vec::from_iter(sinks.iter().filter(is_whole));
     let is_in_backoff = |name: &str| {
         let mut sinks = sinks.iter();
         sinks.any(|sink| sink.status.name == name && sink.is_in_backoff())
     };
     let mut found = Vec::new();
     for group in summarize(whole.iter().map(|sink| &sink.status)) {
-        let members = whole.iter().copied().filter(|sink| {
-            sink.status.state == group.state && sink.status.lagging == group.lagging
-        });
+        let members = whole.iter().copied();
+        let members = members.filter(|sink| sink.status.state == group.state);
         found.extend(of_group(&group, total, is_in_backoff).map(|it| affecting(it, members)));
     }
 
     // A sink has one state, but each of its tenants may have another problem.
-    let partial = Vec::from_iter(
-        sinks
-            .iter()
-            .filter(|sink| sink.is_partly_affected() || sink.status.state == SinkHealth::Blocked),
-    );
-    let (mut failing, mut throttled, mut lagging) = (Vec::new(), Vec::new(), Vec::new());
+    let partial = Vec::from_iter(sinks.iter().filter(|sink| {
+        sink.is_partly_affected() || sink.status.state == SinkHealth::Blocked || sink.status.lagging
+    }));
+    let [mut down, mut failing, mut throttled, mut lagging] = <[Vec<&Lane>; 4]>::default();
     for sink in &partial {
         let findings = &sink.findings;
+        down.extend(findings.in_state(&[SinkHealth::Down]));
         // A blocked key already says that a hook fails.
-        let is_unreported =
-            |lane: &&Lane| lane.state == SinkHealth::Down || !sink.blocks(&lane.tenant_id);
-        failing.extend(findings.in_state(FAILING).filter(is_unreported));
-        throttled.extend(findings.in_state(THROTTLED));
+        let is_free = |lane: &&Lane| !sink.blocks(&lane.tenant_id);
+        failing.extend(findings.in_state(&[SinkHealth::Failing]).filter(is_free));
+        throttled.extend(findings.in_state(THROTTLED).filter(is_free));
+        // A limit is the better explanation.
         if sink.status.limited_by.is_none() {
             lagging.extend(findings.lanes.iter().filter(|lane| lane.lagging));
         }
     }
+
+    found.extend(failing_tenants(&down, is_in_backoff));
     found.extend(failing_tenants(&failing, is_in_backoff));
     found.extend(throttled_tenants(&throttled));
-    found.extend(lagging_tenants(&lagging));
+    found.extend(lagging_tenants(&lagging, sinks));
     found.extend(failing_nodes(&partial));
     found.extend(limited(sinks));
     found
@@ -74,16 +69,11 @@ impl Assessed {
 
     /// Whether certain tenants or nodes account for its state, and the others are served.
     fn is_partly_affected(&self) -> bool {
-        let SinkStatus {
-            state,
-            tenants_failing,
-            tenants_throttled,
-            failing_nodes,
-            ..
-        } = &self.status;
-        let is_explained = tenants_failing + tenants_throttled + failing_nodes.len() > 0;
-        let is_mixed = *tenants_failing > 0 && *tenants_throttled > 0 && !self.is_in_backoff();
-        matches!(state, SinkHealth::Failing | SinkHealth::Throttled)
+        let sink = &self.status;
+        let (failing, throttled) = (sink.tenants_failing, sink.tenants_throttled);
+        let is_explained = failing + throttled + sink.failing_nodes.len() > 0;
+        let is_mixed = failing > 0 && throttled > 0 && !self.is_in_backoff();
+        matches!(sink.state, SinkHealth::Failing | SinkHealth::Throttled)
             && is_explained
             && (self.findings.is_working || is_mixed)
     }
@@ -115,27 +105,23 @@ fn backoff_advice(name: &str, error: Option<&LastError>) -> String {
     }
 }
 
-/// `3 tenants are CONDITION at main: a, b and c.`
-fn of_tenants(lanes: &[&Lane], condition: &str, problem: Problem) -> Problem {
+/// `3 tenants are CONDITION at main: a, b and c.` The lanes have the same condition.
+fn of_tenants(lanes: &[&Lane], problem: Problem) -> Problem {
+    let condition = lanes[0].state.condition(lanes[0].lagging);
     let problem = problem
         .with_sinks(lanes.iter().map(|lane| &lane.sink))
         .with_tenants(lanes.iter().map(|lane| &lane.tenant_id));
     let (sinks, tenants) = (&problem.sinks, &problem.tenants);
-    let count = tenants.len() as i64;
-    let filter = problem
-        .sink
-        .iter()
-        .map(|sink| format!(" --sink {}", argument(sink)));
+    let at = names(sinks, sinks.len());
+    let command = match &problem.sink {
+        Some(sink) => format!("dispatcher lanes --sink {}", argument(sink)),
+        None => "dispatcher lanes".to_owned(),
+    };
+
     Problem {
-        summary: format!(
-            "{} {} {condition} at {}: {}.",
-            counted(count, "tenant"),
-            is_or_are(count),
-            names(sinks, sinks.len()),
-            names(tenants, tenants.len())
-        ),
-        command: Some(format!("dispatcher lanes{}", String::from_iter(filter))),
-        count,
+        summary: tenants_are(&format!("{condition} at {at}"), tenants),
+        command: Some(command),
+        count: tenants.len() as i64,
         ..problem
     }
 }
@@ -146,27 +132,40 @@ fn failing_tenants(lanes: &[&Lane], is_in_backoff: impl Fn(&str) -> bool) -> Opt
         Some(error) if !is_in_backoff(&first.sink) => cause(&first.tenant_id, error),
         error => backoff_advice(&first.tenant_id, error.as_ref()),
     };
-    let is_down = lanes.iter().all(|lane| lane.state == SinkHealth::Down);
-    let problem = Problem::new(Kind::TenantsFailing, Level::Warning, "", advice);
-    Some(of_tenants(
-        lanes,
-        if is_down { "down" } else { "failing" },
-        problem,
-    ))
+    let problem = Problem::new(Kind::TenantsFailing, level_of(first), "", advice);
+    Some(of_tenants(lanes, problem))
+}
+
+/// A tenant that is down is as urgent at a shared sink or a template as at a sink of its own.
+fn level_of(lane: &Lane) -> Level {
+    match lane.state {
+        SinkHealth::Down => Level::Critical,
+        _ => Level::Warning,
+    }
 }
 
 fn throttled_tenants(lanes: &[&Lane]) -> Option<Problem> {
     let age = lanes.iter().map(|lane| lane.oldest_due_ms).max()?;
     let level = Level::warning_if(age > LAGGING_AFTER_MS);
     let problem = Problem::new(Kind::SinkThrottled, level, "", THROTTLE_ADVICE);
-    Some(of_tenants(lanes, "throttled", problem))
+    Some(of_tenants(lanes, problem))
 }
 
-fn lagging_tenants(lanes: &[&Lane]) -> Option<Problem> {
-    let age = duration(lanes.iter().map(|lane| lane.oldest_due_ms).max()?);
-    let advice = format!("The oldest hook has been due for {age}: check the destination.");
+fn lagging_tenants(lanes: &[&Lane], sinks: &[Assessed]) -> Option<Problem> {
+    let oldest = lanes.iter().max_by_key(|lane| lane.oldest_due_ms)?;
+    let sink = &sinks
+        .iter()
+        .find(|it| it.status.name == oldest.sink)?
+        .status;
+    let age = duration(oldest.oldest_due_ms);
+    let mut advice = format!("The oldest hook has been due for {age}: check the destination.");
+    // In any other state, the sink's error is that of another tenant.
+    if let Some(error) = sink.last_error.as_ref().filter(|_| sink.lagging) {
+        advice += &format!(" {}", cause(&sink.name, error));
+    }
+
     let problem = Problem::new(Kind::SinkLagging, Level::Warning, "", advice);
-    Some(of_tenants(lanes, "lagging", problem))
+    Some(of_tenants(lanes, problem))
 }
 
 fn failing_nodes(sinks: &[&Assessed]) -> Option<Problem> {
@@ -185,6 +184,7 @@ fn failing_nodes(sinks: &[&Assessed]) -> Option<Problem> {
         .find(is_of_node)?
         .last_error
         .as_ref()?;
+
     let summary = format!(
         "Delivery to {} fails on {}, while the others deliver: {}.",
         names(sinks.iter().map(|sink| &sink.status.name), sinks.len()),
@@ -209,6 +209,7 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
     let limited = Vec::from_iter(sinks.iter().filter(|sink| sink.status.limited_by.is_some()));
     let worst = limited.iter().copied().max_by_key(|sink| age(sink))?;
     let (name, count) = (&worst.status.name, limited.len());
+
     let (option, advice) = match worst.status.limited_by? {
         LimitedBy::RateLimit => ("rate_limit", "Raise it, if the destination allows that."),
         LimitedBy::Concurrency if worst.findings.is_adaptive => (
@@ -220,14 +221,23 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
             "Every request slot is busy. Raise it, or set it to \"auto\".",
         ),
     };
+
     let others = match count {
         1 => String::new(),
-        _ => format!(" So is that of {}.", counted(count as i64 - 1, "more sink")),
+        _ => format!(
+            " A limit also delays {}.",
+            counted(count as i64 - 1, "more sink")
+        ),
+    };
+    let whose = match &worst.status.oldest_tenant {
+        Some(tenant) if worst.status.tenants_waiting > 1 => format!(" {tenant} lags the most."),
+        _ => String::new(),
     };
     let summary = format!(
-        "The backlog of {name} is limited by `{option}`.{}{others}",
+        "The backlog of {name} is limited by `{option}`.{}{whose}{others}",
         backlog(&summarize([&worst.status].into_iter())[0])
     );
+
     let (kind, level) = match age(worst) > LAGGING_AFTER_MS || worst.status.lagging {
         true => (Kind::SinkLagging, Level::Warning),
         false => (Kind::SinkLimited, Level::Info),
@@ -258,10 +268,10 @@ fn of_group(
             Level::warning_if(group.oldest_due_ms > LAGGING_AFTER_MS),
         ),
         SinkHealth::Paused => (Kind::SinkPaused, Level::warning_if(group.waiting > 0)),
-        _ if group.lagging => (Kind::SinkLagging, Level::Warning),
-        // Broken definitions and dead letters are reported separately.
+        // Broken definitions, lagging tenants and dead letters are reported separately.
         SinkHealth::Broken | SinkHealth::Degraded | SinkHealth::Healthy => return None,
     };
+
     let affected = names(group.examples.iter().map(|sink| &sink.name), group.count);
     let (count, summary) = if kind == Kind::BlockedKeys {
         let keys = counted(group.blocked_keys, "ordering key");
@@ -278,6 +288,7 @@ fn of_group(
             format!("{share} {verb} {condition}: {affected}.{}", backlog(group)),
         )
     };
+
     let name = argument(&first.name);
     let command = match kind {
         Kind::BlockedKeys => "dispatcher blocked".to_owned(),
@@ -311,15 +322,12 @@ fn backlog(group: &SinkGroup) -> String {
 }
 
 fn sink_advice(first: &SinkStatus, is_in_backoff: bool) -> String {
-    // The current minute may have only just begun.
-    let is_draining = first.delivered.iter().rev().take(2).any(|count| *count > 0);
     match (first.state, &first.last_error) {
         (SinkHealth::Paused, _) => "Hooks stay pending until the sink is resumed.".to_owned(),
         (SinkHealth::Throttled, _) => THROTTLE_ADVICE.to_owned(),
         (_, error) if is_in_backoff => backoff_advice(&first.name, error.as_ref()),
         (_, Some(error)) => cause(&first.name, error),
-        (_, None) if is_draining => DRAINING_ADVICE.to_owned(),
-        (_, None) => "Nothing was delivered in the last minute: check the destination.".to_owned(),
+        (_, None) => "Check the destination.".to_owned(),
     }
 }
 
@@ -328,12 +336,12 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
     let (name, state) = (&sink.status.name, sink.status.state);
     let mut lanes = sink.findings.lanes.iter();
     let lane = lanes.find(|lane| lane.tenant_id == tenant)?;
-    let is_own_failure = |states| {
-        sink.findings
-            .in_state(states)
-            .any(|own| own.tenant_id == tenant)
-    };
-    let is_affected = is_own_failure(FAILING) || is_own_failure(THROTTLED) || lane.lagging;
+    let findings = &sink.findings;
+    let mut troubled = findings
+        .in_state(FAILING)
+        .chain(findings.in_state(THROTTLED));
+    let is_affected = lane.lagging || troubled.any(|own| own.tenant_id == tenant);
+
     let summary = match state {
         _ if sink.status.is_held() => return None,
         SinkHealth::Broken | SinkHealth::Down | SinkHealth::Paused => {
@@ -346,6 +354,11 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
         }
         _ => return None,
     };
+
+    let level = match state {
+        SinkHealth::Down if lane.state != SinkHealth::Paused => Level::Critical,
+        _ => level_of(lane),
+    };
     let advice = match &lane.last_error {
         Some(error) => cause(name, error),
         None => "This tenant uses it, and has pending hooks that may be delayed.".to_owned(),
@@ -356,6 +369,6 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
             argument(tenant),
             argument(name)
         )),
-        ..Problem::new(Kind::SharedSink, Level::Warning, summary, advice).with_sinks([name])
+        ..Problem::new(Kind::SharedSink, level, summary, advice).with_sinks([name])
     })
 }

@@ -8,7 +8,7 @@ use super::snapshot::SinksSnapshot;
 use super::types::{SinkGroup, SinkHealth, SinkStatus, Status};
 use super::{LAGGING_AFTER_MS, SERIES_MINUTES};
 use crate::reload::Broken;
-use crate::store::report::FAILING_AFTER_MS;
+use crate::store::report::{FAILING_AFTER_MS, tenant_name};
 use crate::store::{LastError, SinkState};
 
 const MAX_DOWN_TENANTS: usize = 10;
@@ -30,17 +30,20 @@ pub(super) fn assess(snapshot: &SinksSnapshot) -> Vec<Assessed> {
     let (overview, retries) = (&snapshot.overview, snapshot.retries.as_deref());
     let mut stored = BTreeMap::from_iter(overview.sinks.iter().map(|sink| (&*sink.name, sink)));
     let assess = |sink: &SinkState| {
-        let evidence = snapshot
-            .evidence
-            .get(&sink.name)
-            .cloned()
-            .unwrap_or_default();
-        let concurrency = evidence.concurrency;
+        let reports = snapshot.reports.get(&sink.name).cloned();
+        let reports = reports.unwrap_or_default();
+        let concurrency = reports.concurrency;
+
+        // An API-managed tenant may also use a sink that the file gives to one tenant.
+        let is_paused = |tenant| snapshot.paused_tenants.contains_key(&tenant_name(tenant));
+        let is_owner_paused = snapshot.sinks_of_paused_tenants.contains(&*sink.name)
+            && sink.lanes.due.keys().all(is_paused);
         let (mut sink, paused_at) = (Cow::Borrowed(sink), sink.paused_at);
-        if snapshot.are_nodes_paused {
+        if snapshot.are_nodes_paused || is_owner_paused {
             sink.to_mut().paused_at = Some(overview.now);
         }
-        let mut findings = evidence.assess(&sink, retries, &snapshot.paused_tenants, overview.now);
+
+        let mut findings = reports.assess(&sink, retries, &snapshot.paused_tenants, overview.now);
         findings.is_incomplete |= snapshot.lacks_peers;
         let status = SinkStatus {
             concurrency,
@@ -49,6 +52,7 @@ pub(super) fn assess(snapshot: &SinksSnapshot) -> Vec<Assessed> {
         };
         Assessed { status, findings }
     };
+
     let mut sinks = Vec::with_capacity(snapshot.configured.len());
     for info in &snapshot.configured {
         let mut sink = match stored.remove(&*info.name) {
@@ -62,6 +66,7 @@ pub(super) fn assess(snapshot: &SinksSnapshot) -> Vec<Assessed> {
         sink.status.durable = info.durable;
         sinks.push(sink);
     }
+
     stored.retain(|_, sink| sink.counts.pending > 0 || sink.counts.dead > 0);
     sinks.extend(stored.into_values().map(assess));
     mark_broken(&mut sinks, &snapshot.broken);
@@ -79,6 +84,7 @@ fn mark_broken(sinks: &mut [Assessed], broken: &[Broken]) {
         })
         .collect();
     let tenants: HashSet<&str> = broken.iter().map(|owner| &*owner.tenant).collect();
+
     for Assessed {
         status: sink,
         findings,
@@ -111,11 +117,10 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
         (_, Some(lane)) => (lane.oldest_due_ms, Some(lane.tenant_id.clone())),
         (_, None) => (0, None),
     };
+
     let down = Vec::from_iter(findings.in_state(&[SinkHealth::Down]));
-    let (failing, throttled) = (
-        findings.in_state(FAILING).count(),
-        findings.in_state(THROTTLED).count(),
-    );
+    let failing = findings.in_state(FAILING).count();
+    let throttled = findings.in_state(THROTTLED).count();
     // Without the state of every lane, the totals of the sink are the best evidence.
     let is_unexplained = findings.is_incomplete && failing + throttled == 0;
     let is_retrying = is_unexplained && sink.counts.scheduled > 0 && age >= FAILING_AFTER_MS;
@@ -136,16 +141,24 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
     } else {
         SinkHealth::Healthy
     };
+
     // If the whole sink is down, naming some tenants would suggest that the others are served.
     let named = match findings.is_open && !findings.is_working {
         true => 0,
         false => MAX_DOWN_TENANTS,
     };
     let down_tenants = down.iter().take(named).map(|lane| lane.tenant_id.clone());
+
     // The success of other hooks does not end the error of those that still fail.
     let is_current = |error: &LastError| {
         error.at >= sink.delivered_at || !(state.is_delivering() || state == SinkHealth::Paused)
     };
+    // After a restart, only the lanes know the error.
+    let last_error = sink
+        .last_error
+        .clone()
+        .or_else(|| down.first()?.last_error.clone());
+
     let mut delivered = sink.delivered.clone();
     delivered.resize(SERIES_MINUTES, 0);
     SinkStatus {
@@ -156,7 +169,11 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
         state,
         lagging: state.is_delivering() && age > LAGGING_AFTER_MS,
         waiting: sink.counts.pending,
-        tenants_waiting: findings.lanes.len(),
+        // A lane that is down may have only dead letters.
+        tenants_waiting: findings
+            .lanes
+            .len()
+            .min(sink.counts.pending.max(0) as usize),
         retrying: sink.counts.scheduled,
         blocked_keys: sink.blocked_keys,
         oldest_due_ms: age,
@@ -173,7 +190,7 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
             .limited_by
             .filter(|_| findings.backlog_ms >= LIMITED_AFTER_MS),
         delivered,
-        last_error: sink.last_error.clone().filter(is_current),
+        last_error: last_error.filter(is_current),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::lanes::Evidence;
+use super::lanes::NodeReports;
 use crate::config::SinkInfo;
 use crate::model::{
     DeadLetter, Erasure, Eviction, MaintenanceFailure, OverQuota, Rejections, Replay, Tenant,
@@ -13,10 +13,12 @@ use crate::routing::{AllFiltered, Rollout};
 use crate::store::report::{Retries, Unrouted};
 use crate::store::{Counts, Notes, Overview};
 
-/// By the id of the node, which is absent on SQLite.
+/// The facts that each node publishes about itself, such as a failed reload. The key is the node's
+/// id, which is absent on SQLite.
 pub(super) type NotesByNode = BTreeMap<Option<i64>, Notes>;
 
-/// All but `records` is available without the database.
+/// The inputs of one status. Those that need the database are optional, so that the status can
+/// report its outage.
 pub(super) struct Snapshot {
     pub(super) sinks: SinksSnapshot,
     /// The `status` of `/ready`.
@@ -25,7 +27,9 @@ pub(super) struct Snapshot {
     pub(super) fault: Option<String>,
     pub(super) is_disk_low: bool,
     pub(super) counts: Counts,
+    /// The inbox of `dispatch.enqueue` has more hooks than `counts` includes.
     pub(super) has_uncounted_hooks: bool,
+    /// This node has `dispatch.paused`.
     pub(super) is_delivery_paused: bool,
     pub(super) over_quota: Vec<OverQuota>,
     pub(super) all_filtered: AllFiltered,
@@ -40,13 +44,16 @@ pub(super) struct SinksSnapshot {
     pub(super) overview: Overview,
     pub(super) configured: Vec<SinkInfo>,
     pub(super) broken: Vec<Broken>,
+    /// When each paused tenant was paused.
     pub(super) paused_tenants: BTreeMap<Arc<str>, i64>,
-    /// `None`: the database did not respond.
+    /// The sinks that those tenants have to themselves.
+    pub(super) sinks_of_paused_tenants: BTreeSet<String>,
+    /// The stored failures of each lane. `None`: the database did not respond.
     pub(super) retries: Option<Arc<Retries>>,
-    /// By the name of the sink.
-    pub(super) evidence: HashMap<Arc<str>, Evidence>,
+    /// The nodes' reports about each sink, by the sink's name.
+    pub(super) reports: HashMap<Arc<str>, NodeReports>,
     pub(super) notes: NotesByNode,
-    /// The evidence and notes of the other nodes could not be read.
+    /// The reports and notes of the other nodes could not be read.
     pub(super) lacks_peers: bool,
     /// Every node has `dispatch.paused`.
     pub(super) are_nodes_paused: bool,
@@ -77,8 +84,9 @@ pub(super) enum NotFound {
     Undeclared,
     /// The tenant was deleted through the API.
     Deleted,
-    /// The nodes with the newest file have the source and the tenant.
-    Added,
+    /// The request arrived before its source or tenant was configured on that node. The newest file
+    /// has both, so only a redelivery is needed.
+    ConfiguredLater,
 }
 
 #[derive(Default)]
@@ -96,6 +104,7 @@ pub(super) struct DeadLetters {
     pub(super) latest: Option<DeadLetter>,
 }
 
+/// The tenant to which a status is limited.
 pub(super) struct Owner {
     pub(super) tenant: Tenant,
     /// The names of its API-managed sinks, with the number of its dead letters at each.

@@ -30,10 +30,8 @@ pub(super) fn unfinished_erasures(all: &[Erasure], now: i64) -> Option<Problem> 
         .iter()
         .find_map(|it| Some((&it.tenant, it.error.as_ref()?)));
     let is_slow = all.iter().any(|it| now - it.cutoff.at >= SLOW_ERASURE_MS);
-    let level = match failed.is_some() || is_slow {
-        true => Level::Warning,
-        false => Level::Info,
-    };
+    let level = Level::warning_if(failed.is_some() || is_slow);
+
     let summary = format!(
         "The erasure of {} is not complete: {}.",
         counted(count, "tenant"),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::lanes::Evidence;
+use super::lanes::NodeReports;
 use super::problem::{Level, Problem, ProblemKind as Kind};
 use super::sink_problems::{of_sinks, shared_sink};
 use super::sinks::{Assessed, describe};
@@ -141,11 +141,11 @@ impl World {
     }
 
     fn assess(self) -> (Assessed, Vec<Problem>) {
-        let evidence = Evidence {
-            reports: [Some(1), Some(2)].into_iter().zip(self.nodes).collect(),
+        let reports = NodeReports {
+            by_node: [Some(1), Some(2)].into_iter().zip(self.nodes).collect(),
             concurrency: None,
         };
-        let findings = evidence.assess(&self.sink, Some(&self.retries), &self.paused, NOW);
+        let findings = reports.assess(&self.sink, Some(&self.retries), &self.paused, NOW);
         let status = describe(&self.sink, &findings, NOW);
         let sink = Assessed { status, findings };
         let problems = of_sinks(std::slice::from_ref(&sink), 1);
@@ -177,9 +177,12 @@ fn no_tenant_changes_what_is_reported_about_another() {
 
         // The level is that of the worst tenant, so more trouble never lowers it.
         let expected = BTreeSet::from_iter(cases.iter().filter_map(|(.., kind)| *kind));
-        let levels = expected.iter().map(|kind| match kind {
-            Kind::SinkThrottled => Level::Info,
-            _ => Level::Warning,
+        let levels = cases.iter().filter_map(|(truth, .., kind)| {
+            kind.map(|_| match truth {
+                Truth::Throttled => Level::Info,
+                Truth::Down => Level::Critical,
+                _ => Level::Warning,
+            })
         });
         let level = problems.iter().map(|problem| problem.level).max();
         assert_eq!(level, levels.max(), "{context}");

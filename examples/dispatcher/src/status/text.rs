@@ -1,5 +1,7 @@
 //! Formats the numbers and names in the description of a problem.
 
+use std::collections::BTreeSet;
+
 use crate::store::LastError;
 
 /// `1,200`.
@@ -20,6 +22,13 @@ pub(super) fn is_or_are(count: i64) -> &'static str {
     if count == 1 { "is" } else { "are" }
 }
 
+/// `2 tenants are CONDITION: acme and globex.`
+pub(super) fn tenants_are(condition: &str, tenants: &BTreeSet<String>) -> String {
+    let (count, list) = (tenants.len() as i64, names(tenants, tenants.len()));
+    let (subject, verb) = (counted(count, "tenant"), is_or_are(count));
+    format!("{subject} {verb} {condition}: {list}.")
+}
+
 pub(super) fn duration(milliseconds: i64) -> String {
     match milliseconds / 1_000 {
         seconds @ ..120 => format!("{seconds} s"),
@@ -29,7 +38,7 @@ pub(super) fn duration(milliseconds: i64) -> String {
 }
 
 /// `acme and main`, or `acme, main and 5 more`.
-pub(super) fn names(first: impl IntoIterator<Item: ToString>, total: usize) -> String {
+pub(crate) fn names(first: impl IntoIterator<Item: ToString>, total: usize) -> String {
     let mut names: Vec<String> = first
         .into_iter()
         .take(3)

@@ -78,9 +78,10 @@ pub(crate) struct SinkStatus {
     pub(crate) dead_letters: i64,
     /// When an open circuit breaker allows the next probe.
     pub(crate) next_try_at: Option<i64>,
-    /// Null unless the sink itself is paused. It is also `paused` if every node has `dispatch.paused`.
+    /// Null unless the sink itself is paused. It is also `paused` if every node has `dispatch.paused`,
+    /// or if its only tenant is paused.
     pub(crate) paused_at: Option<i64>,
-    /// Up to 10 tenants whose circuit breakers are open. Empty if the whole sink is down.
+    /// Up to 10 tenants that are down. Empty if the whole sink is down.
     pub(crate) down_tenants: Vec<String>,
     /// The number of tenants that are down or failing. `/v1/lanes` lists them.
     #[serde(default)]
@@ -108,13 +109,14 @@ impl SinkStatus {
         self.state.condition(self.lagging)
     }
 
-    /// Whether only `dispatch.paused` pauses it, which is a problem of its own.
+    /// Whether only `dispatch.paused` or its tenant's pause holds it, which is a problem of its own.
     pub(super) fn is_held(&self) -> bool {
         self.state == SinkHealth::Paused && self.paused_at.is_none()
     }
 }
 
-/// `down`: a circuit breaker is open, and nothing is delivered. `blocked`: a failing hook blocks an
+/// `down`: nothing is delivered, and a circuit breaker is open or every attempt has failed for
+/// three minutes. `blocked`: a failing hook blocks an
 /// ordering key. `failing`: deliveries are still being retried after 3 seconds, or only some
 /// tenants or nodes are down. `broken`: its tenant or source cannot be loaded completely.
 /// `throttled`: the destination requested a delay. `degraded`: it has dead letters.

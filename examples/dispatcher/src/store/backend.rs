@@ -271,7 +271,7 @@ pub(crate) trait Queues {
 #[async_trait]
 pub(crate) trait Delays {
     /// The oldest retry of each lane, among about `limit` retries in all. Beyond those, it finds
-    /// some retry of each lane that has one in backoff.
+    /// some retry of each lane that has one in backoff. It examines as many dead letters.
     async fn retries(&self, limit: usize) -> Result<Retries>;
 
     /// How many enqueued hooks have not been routed, from a counter.

@@ -19,6 +19,8 @@ use crate::tenant::TenantKey;
 
 /// Retries that succeed sooner are routine.
 pub(crate) const FAILING_AFTER_MS: i64 = 3_000;
+/// A lane or sink is down once it has failed for this long without a success.
+pub(crate) const DOWN_AFTER_MS: i64 = 180_000;
 /// Another node may have claimed a lane's only delivery, or its retry may not be known yet.
 const PENDING_LAG_MS: i64 = 2_000;
 /// Claimed deliveries are of interest to other nodes from this age on.
@@ -103,12 +105,31 @@ pub(crate) struct Retry {
     pub(crate) error: Option<LastError>,
 }
 
-/// The oldest stored retry of each lane.
+/// The failures and the last success of a lane, on any node and across restarts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    /// Zero if no success has followed a failure.
+    pub(crate) delivered_at: i64,
+    /// The first attempt of its oldest retry, moved forward by the length of any pause.
+    pub(crate) retrying_since: Option<i64>,
+    /// The time of its last dead letter that is between [`DOWN_AFTER_MS`] and an hour old.
+    pub(crate) earlier_dead_letter_at: Option<i64>,
+    /// The number of its later dead letters.
+    pub(crate) recent_dead_letters: i64,
+    /// The number of its pending deliveries, counted up to two.
+    pub(crate) pending: i64,
+    /// The last error of that retry or of a dead letter.
+    pub(crate) error: Option<LastError>,
+}
+
+/// The oldest stored retry of each lane, and the histories of the lanes that have failed.
 #[derive(Debug)]
 pub(crate) struct Retries {
     pub(crate) read_at: i64,
     /// By the names of the sink and the tenant.
     pub(crate) sinks: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Retry>>,
+    /// Likewise.
+    pub(crate) histories: BTreeMap<Arc<str>, BTreeMap<Arc<str>, History>>,
     /// The sinks with more retries than were examined.
     pub(crate) partial: BTreeSet<Arc<str>>,
 }
@@ -118,6 +139,7 @@ impl Retries {
         Self {
             read_at,
             sinks: BTreeMap::new(),
+            histories: BTreeMap::new(),
             partial: BTreeSet::new(),
         }
     }

@@ -8,16 +8,19 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::support::service::Service;
-use crate::support::{Workplace, client, incompressible, server_with, sqs_sink};
+use crate::support::{Workplace, client, has, incompressible, server_with, sqs_sink};
 use crate::wait::{eventually, until};
 
 const DISK_BYTES: usize = 32 << 20;
 const BODY_BYTES: usize = 300_000;
 
-/// Only the service sees the file system at `disk`.
+/// Only the service sees the file system at `disk`. It starts with the files of the folder `seed`.
 async fn start_on_disk(workplace: &Workplace, bytes: usize) -> Service {
     std::fs::create_dir(workplace.path("disk")).unwrap();
-    let mount = format!(r#"mount -t tmpfs -o size={bytes} tmpfs disk && exec "$@""#);
+    std::fs::create_dir_all(workplace.path("seed")).unwrap();
+    let mount = format!(
+        r#"mount -t tmpfs -o size={bytes} tmpfs disk && cp -R --sparse=never seed/. disk && exec "$@""#
+    );
     let unshare = [
         "unshare",
         "--map-root-user",
@@ -93,7 +96,10 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
 
     filler.set_len(0).unwrap();
     expect(json!([["info", "rejections"], ["info", "retention"]])).await;
-    assert_eq!(get("/v1/status").await["problems"][0]["count"], 11);
+    let problems = &get("/v1/status").await["problems"];
+    assert_eq!(problems[0]["count"], 11);
+    has(&problems[1].to_string(), "Delivered hooks were deleted");
+    has(&problems[1].to_string(), "The store was short of space");
 }
 
 #[tokio::test]
@@ -106,8 +112,7 @@ async fn accepted_hooks_are_delivered_and_deleted_ones_make_room_for_bodies() {
     );
 }
 
-async fn fill_and_deliver(body: String, copies: usize) {
-    let server = server_with(&["hooks"]).await;
+fn with_claim_folder(queue_url: &str) -> Workplace {
     let workplace = Workplace::new("");
     let disk = workplace.path("disk");
     let config = format!(
@@ -122,9 +127,15 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
 [sinks.main]
 {}"#,
         disk.display(),
-        sqs_sink(&server.queue_url("hooks")),
+        sqs_sink(queue_url),
     );
     workplace.write("dispatcher.toml", &config);
+    workplace
+}
+
+async fn fill_and_deliver(body: String, copies: usize) {
+    let server = server_with(&["hooks"]).await;
+    let workplace = with_claim_folder(&server.queue_url("hooks"));
     let service = start_on_disk(&workplace, DISK_BYTES).await;
     // Incremental vacuum must be on before hooks can fill the disk. This is its flag in the header.
     let database = format!("/proc/{}/cwd/disk/hooks.db", service.child.id().unwrap());
@@ -174,4 +185,68 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
     })
     .await;
     until("they are delivered", async || delivered() == total + 1).await;
+}
+
+#[tokio::test]
+#[ignore = "needs unshare, with user namespaces"]
+async fn a_large_store_returns_its_free_space_after_the_remedy_that_the_status_names() {
+    const FILLER_MIB: u64 = 40;
+    let server = server_with(&["hooks"]).await;
+    let workplace = with_claim_folder(&server.queue_url("hooks"));
+
+    // The store predates the folder. It has 33 MiB of data, and 45 MiB that only it can use.
+    std::fs::create_dir(workplace.path("seed")).unwrap();
+    let sql = "PRAGMA synchronous = OFF;
+               CREATE TABLE kept AS SELECT zeroblob(33 << 20) AS body;
+               CREATE TABLE expired AS SELECT zeroblob(45 << 20) AS body;
+               DROP TABLE expired";
+    let db = rusqlite::Connection::open(workplace.path("seed/hooks.db"));
+    db.unwrap().execute_batch(sql).unwrap();
+    let filler = File::create(workplace.path("seed/filler")).unwrap();
+    filler.set_len(FILLER_MIB << 20).unwrap();
+
+    let service = start_on_disk(&workplace, 128 << 20).await;
+    let disk = format!("/proc/{}/cwd/disk", service.child.id().unwrap());
+    let (client, body) = (client(), incompressible(BODY_BYTES));
+    let post = async |body: &str| {
+        let response = client.post(&service.url).body(body.to_owned()).send().await;
+        response.unwrap().status()
+    };
+    assert_eq!(post("small").await, 201);
+    assert_eq!(post(&body).await, 503);
+
+    let missing_mib: u64 = eventually(async || {
+        let response = client
+            .get(format!("{}/v1/status", service.admin))
+            .send()
+            .await;
+        let status = response.unwrap().text().await.unwrap();
+        let remedy = status.split_once("Free or add ");
+        let size = remedy.and_then(|(_, rest)| rest.split_once(" MiB")?.0.parse().ok());
+        size.ok_or(status)
+    })
+    .await;
+    let mut filler = File::options()
+        .append(true)
+        .open(format!("{disk}/filler"))
+        .unwrap();
+    filler.set_len((FILLER_MIB - missing_mib) << 20).unwrap();
+    until("the store has returned its free space", async || {
+        let free = rustix::fs::statvfs(&disk).unwrap();
+        free.f_bavail * free.f_frsize > (missing_mib + 45) << 20
+    })
+    .await;
+
+    // The space was needed only once: the flag of incremental vacuum is now set.
+    let database = std::fs::read(format!("{disk}/hooks.db")).unwrap();
+    assert_eq!(database[64..68], [0, 0, 0, 1]);
+    io::copy(&mut io::repeat(0).take(missing_mib << 20), &mut filler).unwrap();
+    until("a large hook is accepted", async || {
+        post(&body).await == 201
+    })
+    .await;
+    until("both are delivered", async || {
+        server.messages("hooks").unwrap().len() == 2
+    })
+    .await;
 }

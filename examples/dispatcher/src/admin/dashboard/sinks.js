@@ -45,7 +45,7 @@ export function action(verb, { name, waiting }) {
 }
 
 function state(sink) {
-  if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused by dispatch.paused';
+  if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused by dispatch.paused, or with its tenant';
   if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name });
   const lanes = (text) => link(text, 'lanes', { sink: sink.name });
   if (sink.state === 'down') {

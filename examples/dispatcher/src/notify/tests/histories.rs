@@ -38,30 +38,61 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.usize(..choices.len())]
 }
 
+#[derive(Clone, Copy)]
+enum Disturbance {
+    ChangeProblem,
+    StartNode,
+    EndNode,
+    DemoteLeader,
+    BreakOrRepairStore,
+    RepairStoreOrChangeSink,
+    ChangeSink,
+    Reload,
+}
+
+/// Each with its weight.
+const DISTURBANCES: [(Disturbance, usize); 8] = [
+    (Disturbance::ChangeProblem, 8),
+    (Disturbance::StartNode, 1),
+    (Disturbance::EndNode, 1),
+    (Disturbance::DemoteLeader, 1),
+    (Disturbance::BreakOrRepairStore, 1),
+    (Disturbance::RepairStoreOrChangeSink, 1),
+    (Disturbance::ChangeSink, 1),
+    (Disturbance::Reload, 2),
+];
+
 fn disturb(world: &mut World, rng: &mut Rng) {
     let node = (!world.nodes.is_empty()).then(|| rng.usize(..world.nodes.len()));
-    match (rng.u8(..16), node) {
-        (0..8, _) => {
+    let choices = DISTURBANCES.map(|(it, weight)| vec![it; weight]).concat();
+    let disturbance = choices[usize::from(rng.u8(..choices.len() as u8))];
+
+    match (disturbance, node) {
+        (Disturbance::ChangeProblem, _) => {
             let (kind, levels) = pick(rng, &KINDS);
             world.problems.retain(|problem| problem.kind != kind);
             if rng.u8(..8) < if kind == Kind::StatusIncomplete { 1 } else { 5 } {
                 world.problems.push(problem(kind, pick(rng, levels)));
             }
         }
-        (8, _) | (_, None) => world.start_node(),
-        (9, Some(node)) if rng.bool() => world.stop_node(node),
-        (9, Some(node)) => world.crash_node(node),
-        (10, Some(_)) => world.demote_leader(),
-        (11 | 12, _) if world.store != StoreState::Up => world.store = StoreState::Up,
-        (11, _) => {
+        (Disturbance::StartNode, _) | (_, None) => world.start_node(),
+        (Disturbance::EndNode, Some(node)) if rng.bool() => world.stop_node(node),
+        (Disturbance::EndNode, Some(node)) => world.crash_node(node),
+        (Disturbance::DemoteLeader, Some(_)) => world.demote_leader(),
+        (Disturbance::BreakOrRepairStore | Disturbance::RepairStoreOrChangeSink, _)
+            if world.store != StoreState::Up =>
+        {
+            world.store = StoreState::Up
+        }
+        (Disturbance::BreakOrRepairStore, _) => {
             use StoreState::{Down, ReadOnly, Unacknowledged};
             world.store = pick(rng, &[Down, Down, ReadOnly, Unacknowledged]);
         }
-        (12 | 13, _) => {
+        (Disturbance::RepairStoreOrChangeSink | Disturbance::ChangeSink, _) => {
             use SinkState::{Down, Unacknowledged, Up};
             world.sink = pick(rng, &[Up, Up, Down, Unacknowledged]);
         }
-        _ => {
+        (Disturbance::Reload, _) => {
             let sinks: &[&str] = pick(rng, &[&["ops"][..], &["pager"], &["ops", "pager"]]);
             world.rules.sinks = sinks.iter().map(|&sink| sink.to_owned()).collect();
             world.rules.level = pick(rng, &[Warning, Warning, Critical]);

@@ -1,3 +1,4 @@
+mod alarms;
 mod histories;
 mod world;
 
@@ -268,15 +269,20 @@ fn one_broken_tenant_does_not_silence_twenty_more_however_often_they_fail() {
         world.run(100);
         let first = world.received.remove(0).notice;
         for _ in 0..2 {
+            world.run(300);
             world
                 .problems
                 .push(of_tenants(1..21, is_shared, kind, level));
             world.run(62);
             let notice = &world.received[0].notice;
             assert_eq!(notice.problem_id, first.problem_id);
+            let names = match is_shared {
+                true => "tenant 1, tenant 10 and 18 more",
+                false => "sink 10:out, sink 11:out and 38 more",
+            };
             assert_eq!(
                 notice.subject.summary,
-                "It is broken. In all, 21 tenants are affected."
+                format!("It is broken. Newly affected: {names}.")
             );
             assert_eq!(world.take(), [(Opened, SinkDown)], "{kind:?}");
             assert_eq!(world.after(std::slice::from_ref(&one)), []);
@@ -285,8 +291,8 @@ fn one_broken_tenant_does_not_silence_twenty_more_however_often_they_fail() {
 }
 
 #[test]
-fn a_hundred_tenants_that_fail_one_by_one_cause_few_notifications() {
-    for (seconds_apart, expected) in sized(vec![(1, 3)], vec![(1, 3), (70, 9)]) {
+fn a_hundred_tenants_that_fail_one_by_one_are_reported_every_five_minutes() {
+    for (seconds_apart, expected) in sized(vec![(1, 3)], vec![(1, 3), (70, 27)]) {
         let mut world = World::new(1);
         // Each tenant is failing at first, and then down.
         for down in 0..100 {
@@ -314,6 +320,7 @@ fn many_warnings_hide_no_critical_problem() {
             let mut problems = vec![of_tenants(100..130, false, mild, Warning)];
             problems
                 .extend((critical > 0).then(|| of_tenants(0..critical, false, severe, Critical)));
+            world.run(300);
             world.after(&problems)
         };
         assert_eq!(after(1), [(Opened, severe)]);
@@ -324,28 +331,62 @@ fn many_warnings_hide_no_critical_problem() {
 }
 
 #[test]
-fn a_sink_that_fails_as_another_recovers_is_notified() {
-    let mut world = World::new(1);
-    for (sinks, expected) in [
-        (&["a:out", "b:out"][..], &[(Opened, SinkDown)][..]),
-        (&["b:out", "c:out"], &[]),
-        (&["c:out"], &[(Opened, SinkDown)]),
-        (&["c:out"], &[]),
-    ] {
-        let problem = of_api(sinks, SinkDown, Critical);
-        assert_eq!(world.after(&[problem]), expected, "{sinks:?}");
+fn each_newly_affected_tenant_is_reported_once_whichever_node_leads() {
+    for (is_shared, kind) in [(false, SinkDown), (true, SinkDown), (true, TenantsFailing)] {
+        let mut world = World::new(2);
+        world.after(&[of_tenants(0..2, is_shared, kind, Critical)]);
+        for (down, news) in [
+            (0..3, Some("tenant 2.")),
+            (2..3, None),
+            (1..3, Some("tenant 1.")),
+            (3..4, Some("tenant 3.")),
+            (3..203, Some(" more.")),
+            (3..203, None),
+        ] {
+            world.stop_node(0);
+            world.start_node();
+            world.problems = vec![of_tenants(down, is_shared, kind, Critical)];
+            world.run(310);
+
+            assert_eq!(
+                world.received.len(),
+                usize::from(news.is_some()),
+                "{news:?}"
+            );
+            if let Some((received, news)) = world.received.pop().zip(news) {
+                assert!(
+                    received.notice.subject.summary.ends_with(news),
+                    "{received:?}"
+                );
+            }
+        }
     }
 }
 
 #[test]
-fn a_brief_change_of_the_extent_is_not_notified() {
+fn a_brief_failure_or_recovery_of_some_tenants_is_not_notified() {
     let mut world = World::new(1);
     world.after(&[of_tenants(0..8, false, SinkDown, Critical)]);
-    for tenants in [1, 8, 40, 8, 1, 15] {
+    for tenants in [1, 8, 40, 8, 1, 8] {
         world.problems = vec![of_tenants(0..tenants, false, SinkDown, Critical)];
-        world.run(if (8..16).contains(&tenants) { 200 } else { 50 });
+        world.run(if tenants == 8 { 300 } else { 50 });
     }
     assert_eq!(world.take(), []);
+}
+
+#[test]
+fn a_tenant_that_is_down_stays_one_problem_until_it_recovers() {
+    let mut world = World::new(1);
+    world.rules.level = Critical;
+    let down = |kind| [of_tenants(0..1, true, kind, Critical)];
+    let other = [of_tenants(1..2, true, TenantsFailing, Warning)];
+
+    // The whole sink counts as down while its other tenants are quiet.
+    for kinds in [[SinkDown, TenantsFailing], [TenantsFailing, SinkDown]] {
+        assert_eq!(world.after(&down(kinds[0])), [(Opened, kinds[0])]);
+        assert_eq!(world.after(&down(kinds[1])), []);
+        assert_eq!(world.after(&other), [(Resolved, kinds[0])]);
+    }
 }
 
 #[test]
@@ -369,8 +410,9 @@ fn the_book_stays_a_list_of_notices_for_each_sink() {
     // This is what the previous release writes back.
     old.retain(|_, notices| !notices.is_empty());
     let notice = &mut old.get_mut("ops").unwrap()[0];
+    notice.as_object_mut().unwrap().remove("reported").unwrap();
     for field in ["lowest_extent", "lowest_critical_extent"] {
-        notice.as_object_mut().unwrap().remove(field).unwrap();
+        notice[field] = json!(1);
     }
     for field in ["sources", "tenants"] {
         notice["subject"]

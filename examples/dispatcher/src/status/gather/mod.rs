@@ -15,7 +15,7 @@ use self::counted::CountedCache;
 use self::retries::RetryCache;
 use self::unresolved::UnresolvedRejections;
 use super::Inspector;
-use super::lanes::Evidence;
+use super::lanes::NodeReports;
 use super::rejections::CRITICAL_STREAK;
 use super::snapshot::{
     DeadLetters, NotFound, NotesByNode, Owner, Quarantine, Records, SinksSnapshot, Snapshot,
@@ -65,6 +65,7 @@ impl Inspector {
                 (records.ok().and_then(Result::ok), None)
             }
         };
+
         let is_listed = |name: &str| tenant.is_none_or(|tenant| name == tenant);
         let mut over_quota = self.live.sources().load().over_quota(&self.store);
         over_quota.retain(|over| is_listed(&over.tenant_id));
@@ -72,6 +73,7 @@ impl Inspector {
         let mut all_filtered = self.store.router().state.all_filtered(reported);
         all_filtered.tenants.retain(|name, _| is_listed(name));
         all_filtered.sources.retain(|_, _| tenant.is_none());
+
         let (_, ready) = self.health.ready();
         Ok(Snapshot {
             sinks,
@@ -110,10 +112,13 @@ impl Inspector {
         notes.insert(peers.as_ref().map(|peers| peers.own_id), own_notes);
         let nodes = store.cluster().map_or(1, |cluster| cluster.live_nodes());
         let paused_peers = notes.values().filter(|it| it.is_paused).count();
+        let own_sinks = |tenant: &Arc<str>| self.live.exclusive_sinks(tenant);
+
         Ok(SinksSnapshot {
+            sinks_of_paused_tenants: paused_tenants.keys().flat_map(own_sinks).collect(),
             are_nodes_paused: self.dispatcher.is_paused() && paused_peers + 1 >= nodes as usize,
             lacks_peers: peers.is_none() && store.cluster().is_some(),
-            evidence: self.evidence(&overview, peers),
+            reports: self.reports(&overview, peers),
             overview,
             configured,
             broken: self.live.broken(),
@@ -152,30 +157,30 @@ impl Inspector {
     }
 
     /// What this node and the others have seen of the sinks, by name.
-    fn evidence(
+    fn reports(
         &self,
         overview: &Overview,
         others: Option<PeerReports>,
-    ) -> HashMap<Arc<str>, Evidence> {
+    ) -> HashMap<Arc<str>, NodeReports> {
         let (now, origin) = (overview.now, Moment::new(overview.now));
         let sinks = BTreeMap::from_iter(overview.sinks.iter().map(|sink| (&*sink.name, sink)));
         let own_id = others.as_ref().map(|others| others.own_id);
-        let mut evidence = HashMap::<_, Evidence>::new();
+        let mut reports = HashMap::<_, NodeReports>::new();
         for own in self.store.backend().own_report(&self.dispatcher).iter() {
             if let Some(sink) = sinks.get(&*own.name) {
-                let evidence = evidence.entry(Arc::clone(&own.name)).or_default();
+                let reports = reports.entry(Arc::clone(&own.name)).or_default();
                 let report = SinkReport::new(own, &sink.lanes, origin, now);
-                evidence.concurrency = own.concurrency;
-                evidence.reports.push((own_id, report));
+                reports.concurrency = own.concurrency;
+                reports.by_node.push((own_id, report));
             }
         }
-        for (node, reports) in others.unwrap_or_default().peers {
-            for (sink, report) in reports {
-                let evidence = evidence.entry(sink).or_default();
-                evidence.reports.push((Some(node), report));
+        for (node, of_node) in others.unwrap_or_default().peers {
+            for (sink, report) in of_node {
+                let reports = reports.entry(sink).or_default();
+                reports.by_node.push((Some(node), report));
             }
         }
-        evidence
+        reports
     }
 
     async fn records(&self, now: i64) -> Result<Records, StoreError> {
@@ -183,6 +188,7 @@ impl Inspector {
         let sources = self.live.sources().load_full();
         let rollout = store.router().rollout().await?;
         let routing = self.store.router().state;
+
         let (mut rejected, mut not_found) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for group in self.rejections(now, None).await? {
             // A request from before a name was reused was meant for the deleted tenant.
@@ -194,6 +200,7 @@ impl Inspector {
                 None => rejected.push(group),
             }
         }
+
         let usage = store.quarantine_usage().await?.into_iter();
         let usage = Vec::from_iter(usage.map(|source| (source.source_id, source.entries)));
         let (unrouted, is_unrouted_partial) = self.unrouted(None).await?;
@@ -226,6 +233,7 @@ impl Inspector {
         let size = store
             .count_replayable(ReplayKind::Quarantine, &filter)
             .await?;
+
         let rejected = self.rejections(now, Some(tenant)).await?;
         let held = rejected.iter().filter(|it| it.quarantined && size > 0);
         let sources = held.filter_map(|it| it.source_id.clone()).collect();
@@ -240,6 +248,7 @@ impl Inspector {
             .map(|id| (id.clone(), size))
             .collect();
         quarantine.streaks = self.streaks(usage, Some(tenant)).await?;
+
         let (unrouted, is_unrouted_partial) = self.unrouted(Some(&tenant.name)).await?;
         let mut evictions = store.evictions().await?;
         evictions.retain(|eviction| eviction.is_undelivered);
@@ -264,11 +273,13 @@ impl Inspector {
         if usage.is_empty() {
             return Ok(streaks);
         }
+
         let ids = Vec::from_iter(usage.iter().map(|(id, _)| id.as_str()));
         let mut last_hooks = Vec::from_iter(store.last_hooks(&ids, tenant).await?);
         // A source that has just accepted a hook is the least likely to be broken.
         last_hooks.sort_by_key(|(_, at)| *at);
         last_hooks.truncate(MAX_EXAMINED_SOURCES);
+
         for (source, at) in last_hooks {
             let mut filter = Filter {
                 source_id: Some(source.clone()),

@@ -36,12 +36,14 @@ impl Inspector {
         let (cache, now) = (&self.caches.retries, overview.now);
         let sinks = overview.sinks.iter();
         let sinks = Vec::from_iter(sinks.filter(|sink| sink.counts.scheduled > 0));
-        if sinks.is_empty() {
+        let dead_letters: i64 = overview.dead.iter().copied().map(i64::from).sum();
+        if sinks.is_empty() && dead_letters == 0 {
             return Some(Arc::new(Retries::none(now)));
         }
+
         let refresh = async {
             let reading = Arc::clone(&cache.reading).lock_owned().await;
-            if cache.get(now, reuse_ms(&sinks)).is_some() {
+            if cache.get(now, reuse_ms(&sinks, dead_letters)).is_some() {
                 return;
             }
             let (store, latest) = (self.store.clone(), Arc::clone(&cache.latest));
@@ -55,6 +57,7 @@ impl Inspector {
             });
             _ = read.await;
         };
+
         if self.store.backend().fault() != Some("no_database") {
             _ = timeout(QUERY_TIMEOUT, refresh).await;
         }
@@ -62,9 +65,10 @@ impl Inspector {
     }
 }
 
-/// A millisecond for each lane and for every ten retries, which is many times what they take to read.
-fn reuse_ms(sinks: &[&SinkState]) -> i64 {
+/// A millisecond for each lane and for every ten rows, which is many times what they take to read.
+fn reuse_ms(sinks: &[&SinkState], dead_letters: i64) -> i64 {
     let retries: i64 = sinks.iter().map(|sink| sink.counts.scheduled).sum();
     let lanes: usize = sinks.iter().map(|sink| sink.lanes.due.len()).sum();
-    (retries.min(lanes as i64) + retries.min(MAX_EXAMINED as i64) / 10).min(MAX_REUSE_MS)
+    let rows = (retries + dead_letters).min(MAX_EXAMINED as i64);
+    (retries.min(lanes as i64) + rows / 10).min(MAX_REUSE_MS)
 }

@@ -32,6 +32,7 @@ impl Inspector {
     ) -> Result<Vec<Rejections>, StoreError> {
         let store = self.store.backend();
         let recent = store.rejections(now - REJECTION_WINDOW_MS, tenant).await?;
+
         let mut cache = self.caches.unresolved.0.lock().await;
         if cache
             .queried_at
@@ -44,6 +45,7 @@ impl Inspector {
                 .entries
                 .retain(|rejected| is_unresolved(rejected, now));
         }
+
         let listed: HashSet<_> = recent.iter().map(key).collect();
         let earlier: Vec<Rejections> = cache
             .entries

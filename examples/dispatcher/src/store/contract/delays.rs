@@ -2,9 +2,10 @@
 
 use dispatch_api::dispatch::UNROUTED;
 
-use super::fixture::{Fixture, HOUR, ORDERED, hook_of, retry};
+use super::fixture::{Fixture, HOUR, ORDERED, dead, delivered, hook_of, retry};
 
 on_both_stores!(
+    the_history_of_a_lane_outlasts_its_node,
     the_retries_of_one_tenant_hide_no_other,
     unrouted_hooks_are_counted_up_to_a_limit_for_each_tenant
 );
@@ -78,4 +79,28 @@ async fn unrouted_hooks_are_counted_up_to_a_limit_for_each_tenant(store: Fixture
         groups.sort();
         assert_eq!(groups.join(", "), expected);
     }
+}
+
+async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
+    let hook = |tenant| hook_of(tenant, "github", "{}", &["main"]);
+    store.add_ended(hook("acme"), dead()).await;
+    let age = "UPDATE deliveries SET due = due - 200000";
+    store.tamper(age, Vec::new()).await;
+    for end in [dead(), dead(), retry(HOUR)] {
+        store.add_ended(hook("acme"), end).await;
+    }
+    for end in [retry(HOUR), retry(HOUR), retry(HOUR), delivered()] {
+        store.add_ended(hook("globex"), end).await;
+    }
+    store.restart(|_| {}).await;
+    store.expect_counts(4, 4, 3).await;
+
+    let lanes = &store.retries(100).await.unwrap().histories["main"];
+    let (acme, globex) = (&lanes["acme"], &lanes["globex"]);
+    assert_eq!([acme.pending, acme.recent_dead_letters], [1, 2]);
+    assert!(acme.earlier_dead_letter_at.is_some());
+    assert_eq!(acme.delivered_at, 0);
+    assert_eq!([globex.pending, globex.recent_dead_letters], [2, 0]);
+    assert_eq!(globex.retrying_since, Some(1));
+    assert!(globex.delivered_at > 0);
 }

@@ -17,6 +17,7 @@ use super::rows::{FromRow as _, decode_next};
 use super::{Postgres, queries};
 use crate::activity::Tally;
 use crate::model::{Cursor, DeliveryState, Key, MAX_FAILURES, Result, SinkId, Transition};
+use crate::tenant::TenantKey;
 
 /// Holds the deliveries that one transaction both claims and settles, which distinguishes them from
 /// those that the node has in flight. It is never committed, and no node has this id.
@@ -282,6 +283,8 @@ impl Postgres {
         if transition.state == DeliveryState::Delivered {
             tally.events.delivered = 1;
             recorder.stats().add(Some(sink), tally.events, now);
+            let tenant = TenantKey::of_lane(&transition.tenant).name();
+            recorder.delivery(sink, tenant, now);
         } else if let Some(failure) = &transition.failure {
             tally.events.failed = 1;
             tally.last_failure = Some(failure.clone());

@@ -7,17 +7,25 @@ use dispatch_api::dispatch::UNROUTED;
 use dispatch_api::message::EnvelopeId;
 
 use super::Storage;
+use super::queues::BY_OPERATOR;
+use crate::activity::DELIVERY_PREFIX;
 use crate::database::{Row, Statement, values, with_rows};
-use crate::model::DeliveryState::Pending;
+use crate::model::DeliveryState::{Dead, Pending};
 use crate::model::{BLOCKED, Lane, Result, SinkId};
 use crate::store::LastError;
 use crate::store::backend::Delays;
-use crate::store::report::{Retries, Retry, Unrouted, tenant_name};
+use crate::store::report::{DOWN_AFTER_MS, History, Retries, Retry, Unrouted, tenant_name};
+use crate::tenant::sql::lane_tenant;
+
+/// An older dead letter is not the beginning of a current outage.
+const MAX_DEAD_LETTER_AGE_MS: i64 = 3_600_000;
 
 #[async_trait]
 impl<D: Storage> Delays for D {
     async fn retries(&self, limit: usize) -> Result<Retries> {
         let mut retries = Retries::none(self.now());
+        add_dead_letters(self, &mut retries, limit / 2).await?;
+
         let sinks = self.recorder().stats().failing();
         let sql = oldest_retries(limit.div_ceil(sinks.len().max(1)));
         let (mut found, mut partial) = (BTreeSet::new(), HashSet::new());
@@ -118,12 +126,33 @@ fn last_due_retries() -> String {
     ))
 }
 
-/// Adds the last failure to the deliveries `r`, which these table expressions define.
+/// Selects each lane's last dead letter and their number, among the last `limit` from `$1` to `$2`.
+fn last_dead_letters(limit: usize) -> String {
+    with_details(&format!(
+        "latest AS MATERIALIZED (
+             SELECT sink, tenant, hook, due, attempts, code FROM deliveries
+             WHERE state = {Dead} AND due > $1 AND due <= $2 ORDER BY due DESC LIMIT {limit}),
+         ranked AS (
+             SELECT sink, tenant, hook, due AS first_at, count(*) OVER (PARTITION BY sink, tenant) AS dead,
+                 row_number() OVER (PARTITION BY sink, tenant ORDER BY due DESC) AS place
+             FROM latest WHERE attempts > 0 AND code <> '{BY_OPERATOR}'),
+         r AS MATERIALIZED (SELECT * FROM ranked WHERE place = 1)"
+    ))
+}
+
+/// Adds the last failure and the state of the lane to the deliveries `r`, which these table
+/// expressions define.
 fn with_details(tables: &str) -> String {
+    let tenant = lane_tenant("r.tenant");
     format!(
         "WITH {tables}
          SELECT r.*, f.at, f.class, f.outcome, f.code, f.reason,
              (SELECT id FROM hooks WHERE seq = r.hook) AS id,
+             (SELECT s.at FROM last_hooks s
+              WHERE s.source = '{DELIVERY_PREFIX}' || r.sink AND s.tenant = {tenant}) AS delivered_at,
+             (SELECT count(*) FROM (
+                 SELECT 1 FROM deliveries d WHERE d.state = {Pending} AND d.sink = r.sink AND d.tenant = r.tenant
+                 ORDER BY d.due DESC LIMIT 2) p) AS pending,
              (SELECT CAST(is_head AS bigint) FROM key_queue k WHERE k.hook = r.hook AND k.sink = r.sink) AS is_head
          FROM r LEFT JOIN failures f ON f.hook = r.hook AND f.sink = r.sink
              AND f.at = (SELECT max(at) FROM failures l WHERE l.hook = r.hook AND l.sink = r.sink)
@@ -139,9 +168,56 @@ fn add_retry(db: &impl Storage, retries: &mut Retries, row: &Row) -> Result<Lane
         is_blocking: row.get::<Option<i64>>("is_head")? == Some(1),
         error: decode_error(row)?,
     };
+
+    let since = &mut add_history(db, retries, row)?.retrying_since;
+    *since = Some(since.map_or(retry.since, |since| since.min(retry.since)));
     let name = db.sinks().label(&lane.sink);
     retries.add(name, tenant_name(&lane.tenant), retry);
     Ok(lane)
+}
+
+/// Reads the two periods separately, so that many recent dead letters do not hide the earlier ones.
+async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize) -> Result<()> {
+    let (now, sql) = (retries.read_at, last_dead_letters(limit));
+    let recent = Statement::new(sql.clone(), values![now - DOWN_AFTER_MS, i64::MAX]);
+    let earlier = Statement::new(
+        sql,
+        values![now - MAX_DEAD_LETTER_AGE_MS, now - DOWN_AFTER_MS],
+    );
+    // The dead letters of a former destination say nothing about the current one.
+    let is_current = |row: &&Row| {
+        row.get::<SinkId>("sink")
+            .is_ok_and(|id| db.sinks().id(&db.sinks().label(&id)) == id)
+    };
+
+    for row in db.read(recent).await?.iter().filter(is_current) {
+        add_history(db, retries, row)?.recent_dead_letters += row.get::<i64>("dead")?;
+    }
+    for row in db.read(earlier).await?.iter().filter(is_current) {
+        let at = &mut add_history(db, retries, row)?.earlier_dead_letter_at;
+        *at = (*at).max(row.get("first_at")?);
+    }
+    Ok(())
+}
+
+/// Adds the details of the row to the history of its lane, and returns that history.
+fn add_history<'a>(
+    db: &impl Storage,
+    retries: &'a mut Retries,
+    row: &Row,
+) -> Result<&'a mut History> {
+    let lanes = retries.histories.entry(db.sinks().label(&row.get("sink")?));
+    let history = lanes
+        .or_default()
+        .entry(tenant_name(&row.get("tenant")?))
+        .or_default();
+
+    let delivered_at = row.get::<Option<i64>>("delivered_at")?.unwrap_or(0);
+    history.delivered_at = history.delivered_at.max(delivered_at);
+    history.pending = history.pending.max(row.get("pending")?);
+    let errors = history.error.take().into_iter().chain(decode_error(row)?);
+    history.error = errors.max_by_key(|error| error.at);
+    Ok(history)
 }
 
 fn decode_error(row: &Row) -> Result<Option<LastError>> {

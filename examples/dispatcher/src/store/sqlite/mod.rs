@@ -204,9 +204,16 @@ impl Sqlite {
 
         let mut maintenance = Maintenance::new(writer.last_hook);
         let (commands, received) = mpsc::channel();
+        #[cfg(test)]
+        let runtime = tokio::runtime::Handle::try_current();
         std::thread::Builder::new()
             .name("store".to_owned())
-            .spawn(move || writer.run(&received, |writer| maintenance.run(writer)))?;
+            .spawn(move || {
+                // The writer must read the same clock as a test that has paused it.
+                #[cfg(test)]
+                let _clock = runtime.as_ref().map(tokio::runtime::Handle::enter);
+                writer.run(&received, |writer| maintenance.run(writer));
+            })?;
         Ok(Self { commands, shared })
     }
 

@@ -21,6 +21,7 @@ use crate::routing::{Peers, RouteStore, RouterState};
 use crate::store::StoreError;
 use crate::store::lanes::Claimed;
 use crate::store::sql::{COUNTS_DELIVERIES, Update};
+use crate::tenant::TenantKey;
 
 /// A delivery after an [`Update`].
 struct Updated {
@@ -172,6 +173,8 @@ impl Writer {
             )?;
         }
         if state == Delivered {
+            let tenant = TenantKey::of_lane(&change.tenant).name();
+            self.shared.recorder.delivery(sink, tenant, now);
             self.retention.released(&self.db, hook)?;
         }
 

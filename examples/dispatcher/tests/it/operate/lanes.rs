@@ -95,11 +95,15 @@ async fn each_tenant_has_its_own_state_and_error() {
         let problem = api.problem("tenants_failing").await;
         assert_eq!(
             [&problem["level"], &problem["tenant_id"]],
-            ["warning", "down"]
+            ["critical", "down"]
         );
         assert_eq!(api.problem("sink_throttled").await["tenant_id"], "busy");
         api.command("status", 3).await;
-        api.command("status --level critical", 0).await;
+        api.command("status --level critical", 3).await;
+        api.command("status --level critical --tenant down", 3)
+            .await;
+        api.command("status --level critical --tenant busy", 0)
+            .await;
         api.command("status --tenant good", 0).await;
 
         for (tenant, state, status) in [("down", "down", "500"), ("busy", "throttled", "429")] {

@@ -84,7 +84,11 @@ async fn a_rejection_has_a_sample_and_advice_that_fits_its_cause() {
             secret("x-hub-signature-256"),
             "in the format of github",
         ),
-        ("stripe", stripe(now), "does not match. Check the secret"),
+        (
+            "stripe",
+            stripe(now),
+            "and http.public_url if the provider signs the URL",
+        ),
     ];
     for (index, (source, (name, value), advice)) in cases.into_iter().enumerate() {
         let url = service

@@ -13,5 +13,6 @@ mod references;
 mod reload;
 mod removal;
 mod reuse;
+mod status;
 mod steering;
 mod trust;
