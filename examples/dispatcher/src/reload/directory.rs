@@ -148,6 +148,11 @@ impl Live {
         sinks
     }
 
+    /// Whether the file gives this sink a destination per tenant.
+    pub(crate) fn is_template(&self, sink: &str) -> bool {
+        self.catalog().file.is_template(sink)
+    }
+
     /// The tenant that defines this sink through the API, if any.
     pub(crate) async fn owner_of_sink(&self, name: &str) -> Result<Option<String>, StoreError> {
         self.refresh().await?;

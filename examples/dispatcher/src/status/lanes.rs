@@ -11,8 +11,8 @@ use std::sync::Arc;
 use super::types::{Lane, SinkHealth};
 use super::{LAGGING_AFTER_MS, down};
 use crate::store::report::{
-    FAILING_AFTER_MS, LimitedBy, Retries, Retry, SinkReport, Summary, Trouble, TroubleState,
-    tenant_name,
+    DOWN_AFTER_MS, FAILING_AFTER_MS, LimitedBy, Retries, Retry, SinkReport, Summary, Trouble,
+    TroubleState, tenant_name,
 };
 use crate::store::{LastError, SinkState};
 
@@ -28,6 +28,8 @@ pub(super) struct NodeReports {
     pub(super) by_node: Vec<(Option<i64>, SinkReport)>,
     /// This node's limit on requests in flight.
     pub(super) concurrency: Option<usize>,
+    /// In this node's file, each tenant has a destination of its own.
+    pub(super) is_template: bool,
 }
 
 /// The conclusions about a sink, from the reports of the nodes and the stored failures.
@@ -104,7 +106,13 @@ impl NodeReports {
                 .chain(history.error.take());
             history.error = errors.max_by_key(|error| error.at);
         }
-        down::tenants(&lanes, sink.delivered_at, retries.read_at)
+
+        // A destination that throttles but delivers is not down, whichever tenants get its capacity.
+        let now = retries.read_at;
+        let is_delivering = !self.is_template && now - sink.delivered_at < DOWN_AFTER_MS;
+        let mut down = down::tenants(&lanes, sink.delivered_at, now);
+        down.retain(|_, error| !(is_delivering && error.is_throttle()));
+        down
     }
 
     pub(super) fn assess(
@@ -380,7 +388,7 @@ mod tests {
         ] {
             let reports = NodeReports {
                 by_node: reports,
-                concurrency: None,
+                ..NodeReports::default()
             };
             let sink = SinkState {
                 delivered_at: NOW - delivered_ago * 1_000,

@@ -14,7 +14,8 @@
 //!
 //! # Example
 //!
-//! The sink `main` delivers for `globex`, but has throttled every hook of `acme` for four minutes.
+//! The sink `main` has a queue per tenant. It delivers for `globex`, but the queue of `acme` has
+//! throttled every hook for four minutes.
 //!
 //! 1. `gather` reads this node's report, in which `acme` is throttled, and the history of that lane:
 //!    several pending hooks, and no success since the oldest one first failed.

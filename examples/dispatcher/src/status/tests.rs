@@ -143,7 +143,7 @@ impl World {
     fn assess(self) -> (Assessed, Vec<Problem>) {
         let reports = NodeReports {
             by_node: [Some(1), Some(2)].into_iter().zip(self.nodes).collect(),
-            concurrency: None,
+            ..NodeReports::default()
         };
         let findings = reports.assess(&self.sink, Some(&self.retries), &self.paused, NOW);
         let status = describe(&self.sink, &findings, NOW);

@@ -71,12 +71,25 @@ struct Case {
 
 #[tokio::test(start_paused = true)]
 async fn every_outage_is_reported_once_and_ends_with_its_cause() {
+    check_table(|case| !case.is_ordered).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_outage_of_an_ordered_sink_is_reported_once_and_ends_with_its_cause() {
+    check_table(|case| case.is_ordered).await;
+}
+
+async fn check_table(is_selected: fn(&Case) -> bool) {
     // A blocking task keeps the clock from advancing by itself while the store's thread works.
     let (_running, finished) = std::sync::mpsc::channel::<()>();
     spawn_blocking(move || finished.recv());
 
     let mut wrong = Vec::new();
-    for case in Case::all().into_iter().step_by(sized(7, 1)) {
+    for case in Case::all()
+        .into_iter()
+        .filter(is_selected)
+        .step_by(sized(5, 1))
+    {
         let observed = case.observe().await;
         for level in [Level::Critical, Level::Warning] {
             if let Err(messages) = case.check(&observed, level) {
@@ -200,6 +213,14 @@ impl Case {
                 .iter()
                 .flatten()
                 .all(|it| it.level < Level::Critical),
+            // This destination also delivers, but only for `globex`.
+            all if (self.fault, self.place) == (Fault::Throttle, Place::TenantAtSharedSink) => {
+                let expected: &[Event] = match level {
+                    Level::Critical => &[],
+                    _ => &[Event::Opened, Event::Resolved],
+                };
+                all.iter().map(|it| &it.event).eq(expected)
+            }
             [warnings @ .., opened, resolved] => {
                 let problem = &opened.subject;
                 warnings.len() <= 1
@@ -338,6 +359,7 @@ static PLUGIN: SinkPlugin = SinkPlugin::new(
 
 #[derive(Debug, Deserialize, JsonSchema)]
 struct Options {
+    #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
     queue: String,
     fault: Fault,
     is_total: bool,

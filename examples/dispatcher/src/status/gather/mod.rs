@@ -180,6 +180,13 @@ impl Inspector {
                 reports.by_node.push((Some(node), report));
             }
         }
+
+        for sink in sinks.values().filter(|it| self.live.is_template(&it.name)) {
+            reports
+                .entry(Arc::clone(&sink.name))
+                .or_default()
+                .is_template = true;
+        }
         reports
     }
 
