@@ -8,6 +8,7 @@ use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, t
 
 use crate::cli::args::StoreArgs;
 use crate::cli::client::output::time;
+use crate::cli::plural::counted;
 use crate::config::{DEFAULT_STORE, store_keys, store_url, warn_of_second_store};
 use crate::model::ConfigKey;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
@@ -173,11 +174,13 @@ fn describe_action(action: &Action) -> String {
 }
 
 fn describe(contents: Contents) -> String {
-    let (hooks, pending, dead) = (contents.hooks, contents.pending, contents.dead);
+    let hooks = counted(contents.hooks, "hook");
+    let pending = counted(contents.pending, "pending delivery");
+    let dead = counted(contents.dead, "dead letter");
     // Unlike the time of the file, this survives a copy.
     let last = contents.last_hook_at.map(time);
     let last = last.map_or_else(String::new, |at| format!("; the last hook arrived on {at}"));
-    format!("{hooks} hooks, {pending} pending deliveries, {dead} dead letters{last}")
+    format!("{hooks}, {pending}, {dead}{last}")
 }
 
 fn location(args: StoreArgs) -> Result<Location, Error> {

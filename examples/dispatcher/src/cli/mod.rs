@@ -9,6 +9,7 @@ mod dev;
 mod environment;
 mod explain;
 mod listen;
+mod plural;
 pub(crate) mod send;
 mod serve;
 mod sinks;

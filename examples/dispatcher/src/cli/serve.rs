@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::{self, Operator};
 use crate::claim_check::{self, gateway};
+use crate::cli::plural::counted;
 use crate::config::{Config, ConfigFile, SinkFactory, default_store, warn_of_second_store};
 use crate::health::Health;
 use crate::ingest::Capture;
@@ -242,8 +243,8 @@ impl Service {
             }
             location => location.clone(),
         };
-        let pending = self.operator.store.counts().pending;
-        lines.push(format!("store    {location}, {pending} deliveries pending"));
+        let pending = counted(self.operator.store.counts().pending, "delivery");
+        lines.push(format!("store    {location}, {pending} pending"));
         lines.join("\n")
     }
 

@@ -71,7 +71,7 @@ sinks = [{{ name = "main", filter.event_type.prefix = "invoice." }}]
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     has(
         &ran.stderr,
-        "4 hooks: 2 delivered, 0 dead-lettered, 1 filtered, 1 duplicates",
+        "4 hooks: 2 delivered, 0 dead-lettered, 1 filtered, 1 duplicate",
     );
     let lines = ran.json_lines();
     assert_eq!(
@@ -567,7 +567,8 @@ async fn a_closed_terminal_stops_it_in_order_unless_it_was_started_to_outlive_it
         }
         let ran: support::Ran = child.wait_with_output().await.unwrap().into();
         assert_eq!(ran.status, status, "{}", ran.stderr);
-        let summary = format!("{delivered} hooks: {delivered} delivered");
+        let noun = if delivered == 1 { "hook" } else { "hooks" };
+        let summary = format!("{delivered} {noun}: {delivered} delivered");
         has(&ran.stderr, &summary);
     }
 }

@@ -14,7 +14,7 @@ function row(node) {
     key: node.id,
     cells: [
       [h('i', { class: `dot ${isWell ? 'ok' : 'warn'}` }), node.id, node.process && ` (${node.process})`],
-      [node.is_active ? 'active' : 'not active', node.file && [' ', h('code', null, node.file)], !node.has_vote && ', no vote'],
+      [node.is_active ? 'active' : 'not active', node.file && [' ', h('code', null, node.file)], !node.has_vote && ', takes no part in rollouts'],
       node.version,
       time(node.started_at),
       time(node.seen_at),

@@ -13,6 +13,7 @@ use serde_json::Value;
 use url::Host;
 
 use crate::admin::types::{ErrorBody, Filtered, Identity, Page, Paging, Status, StatusQuery};
+use crate::cli::plural::counted;
 
 const TOKEN_VARIABLE: &str = "DISPATCHER_TOKEN";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +40,8 @@ fn describe(body: &ErrorBody) -> String {
         return format!("the token lacks the scope {scope}");
     }
     if let Some(pending) = body.pending {
-        return format!("{pending} deliveries are pending; wait for them, or use --dead-letter");
+        let pending = counted(pending, "pending delivery");
+        return format!("it still has {pending}; wait, or use --dead-letter");
     }
     match (&body.field, &body.message) {
         (Some(field), Some(message)) if !message.starts_with(field) => {

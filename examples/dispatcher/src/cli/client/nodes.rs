@@ -17,7 +17,7 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
         "SEEN_AT",
         "FILE",
         "ACTIVE",
-        "VOTES",
+        "IN_ROLLOUTS",
         "FAILING_SINKS",
     ];
     let rows = all.nodes.iter().map(|node| {
@@ -40,7 +40,9 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
         .any(|node| node.has_vote && !node.is_active);
     let note = match all.nodes.iter().any(|node| node.version.is_none()) {
         true => "a file becomes active when every node has been upgraded",
-        false => "a new file becomes active when every node that votes has loaded it",
+        false => {
+            "a new file becomes active when every node that takes part in rollouts has loaded it"
+        }
     };
     Ok(Output::table(&all, header, rows).with_notes(is_rollout.then_some(note)))
 }

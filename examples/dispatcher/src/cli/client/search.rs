@@ -13,6 +13,7 @@ use crate::admin::types::{
     Filtered, FoundHooks, HookFilter, HookRecord, Paging, ScanProgress, Time,
 };
 use crate::cli::args::operate::{SearchArgs, WhichArgs};
+use crate::cli::plural::counted;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const HEADER: [&str; 7] = [
@@ -133,7 +134,8 @@ fn progress(found: &FoundHooks) -> String {
         .reached_at
         .map(|at| format!(", back to {}", time(at)));
     format!(
-        "{matches} of {examined} hooks matched{}",
+        "{matches} of {} matched{}",
+        counted(examined, "hook"),
         reached.unwrap_or_default()
     )
 }

@@ -11,6 +11,7 @@ use super::read_object;
 use crate::admin::types::{CheckStatus, DryRun, Filtered, Removed, SourceView};
 use crate::cli::args::source::{NewSourceArgs, SourceCommand, SourceName};
 use crate::cli::environment::{self, SECRET, SINK_SECRET, VERIFY_TOKEN};
+use crate::cli::plural::counted;
 use crate::config::managed::CONFIGURED;
 use crate::ingest::Preset;
 use crate::reload::SinkCheck;
@@ -148,7 +149,8 @@ async fn delete(
     let lines = [
         format!("source {id}: {DRY_RUN}"),
         format!(
-            "{count}{} deliveries would be dead-lettered",
+            "{}{} would be dead-lettered",
+            counted(count, "delivery"),
             or_more.unwrap_or_default()
         ),
     ];

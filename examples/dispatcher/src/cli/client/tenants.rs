@@ -14,6 +14,7 @@ use crate::admin::types::{
     TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::cli::args::operate::TenantCommand;
+use crate::cli::plural::counted;
 
 pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
     match command {
@@ -203,7 +204,8 @@ async fn delete(api: &Api, tenant: &str, options: DeleteTenant, dry_run: bool) -
     let quarantined = removed.erased_quarantined.filter(|count| *count > 0);
     Ok(Output::table(&removed, header, [row])
         .with_notes(
-            quarantined.map(|count| format!("{count} quarantined requests would be erased")),
+            quarantined
+                .map(|count| format!("{} would be erased", counted(count, "quarantined request"))),
         )
         .with_notes(
             removed

@@ -15,6 +15,7 @@ use super::intake::Intake;
 use super::output::{Reported, Writer};
 use super::report::{Summary, progress_bar};
 use super::service::Service;
+use crate::cli::plural::counted;
 use crate::routing::Role;
 use crate::store::{Sqlite, Store, StoreError};
 
@@ -94,8 +95,9 @@ pub(super) async fn send(
         tokio::select! {
             () = store.at_most(0) => {}
             count = only_unroutable(&shared) => terminal::warn(&format!(
-                "{count} deliveries stay pending, because this configuration lacks their sinks; \
-                 `dispatcher serve` delivers or moves them"
+                "{} will stay pending, at sinks that this configuration lacks; \
+                 `dispatcher serve` delivers or moves that backlog",
+                counted(count, "delivery")
             )),
             () = stop.requested() => {}
         }
@@ -125,8 +127,8 @@ pub(super) async fn send(
     match drained {
         Ok(report) if report.is_complete() => {}
         Ok(report) => terminal::warn(&format!(
-            "{} deliveries did not finish before the shutdown deadline",
-            report.unanswered
+            "{} did not finish before the shutdown deadline",
+            counted(report.unanswered, "delivery")
         )),
         Err(_) => terminal::error(&"the dispatcher failed"),
     }

@@ -10,6 +10,7 @@ use dispatch_api::{Envelope, Receipt, SinkError};
 use indicatif::{HumanFloatCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use serde::Serialize;
 
+use crate::cli::plural::counted;
 use crate::store::{Key, Sqlite, reason};
 
 /// One delivery, as `--json` prints it.
@@ -181,8 +182,8 @@ impl fmt::Display for Summary {
 
         write!(
             f,
-            "{} hooks: {} delivered, {} dead-lettered",
-            self.read.hooks,
+            "{}: {} delivered, {} dead-lettered",
+            counted(self.read.hooks, "hook"),
             self.delivered(),
             self.dead_lettered()
         )?;
@@ -198,12 +199,12 @@ impl fmt::Display for Summary {
         if self.lost_letters > 0 {
             write!(
                 f,
-                ", {} dead letters could not be written",
-                self.lost_letters
+                ", {} could not be written",
+                counted(self.lost_letters, "dead letter")
             )?;
         }
         if self.read.repeats > 0 {
-            write!(f, ", {} duplicates", self.read.repeats)?;
+            write!(f, ", {}", counted(self.read.repeats, "duplicate"))?;
         }
         if self.unreported > 0 {
             write!(
@@ -241,7 +242,7 @@ pub(crate) fn progress_bar(hidden: bool, store: Sqlite) -> ProgressBar {
     );
 
     if let Ok(style) =
-        ProgressStyle::with_template("{spinner} {pos} deliveries, {rate}, {elapsed}{waiting}")
+        ProgressStyle::with_template("{spinner} deliveries: {pos}, {rate}, {elapsed}{waiting}")
     {
         // A bar that cannot be drawn harms no delivery.
         let rate = |state: &ProgressState, out: &mut dyn fmt::Write| {

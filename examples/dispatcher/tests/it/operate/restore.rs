@@ -106,7 +106,7 @@ async fn a_restore_onto_a_lost_volume_prints_the_backups_time() {
     std::fs::remove_file(workplace.path("hooks.db")).unwrap();
     assert_eq!(
         restore(&workplace, "", 0).await.stdout,
-        "restored 1 hooks, 0 pending deliveries, 0 dead letters; the last hook arrived on Thu, 01 Jan \
+        "restored 1 hook, 0 pending deliveries, 0 dead letters; the last hook arrived on Thu, 01 Jan \
          2026 00:00:00 GMT; the backup's file was written on Thu, 01 Jan 2026 01:00:00 GMT\n"
     );
 }

@@ -168,7 +168,7 @@ async fn the_store_of_a_stopped_service_records_the_run() {
         outcomes(&workplace.send(hook, &[]).await),
         ["acme acme:out"]
     );
-    has(&workplace.send(hook, &[]).await.stderr, "1 duplicates");
+    has(&workplace.send(hook, &[]).await.stderr, "1 duplicate");
 }
 
 #[tokio::test]
