@@ -18,6 +18,13 @@ const MAX_LOGGED: usize = 20;
 const AWAITS_SINKS: &str = "sinks: its tenant no longer has sinks, so its hooks are accepted and \
                             stay pending: run `dispatcher tenants set`, or give the source sinks";
 
+impl Broken {
+    /// Whether it is a source that has loaded, but follows a tenant without sinks.
+    pub(crate) fn awaits_sinks(&self) -> bool {
+        self.error == AWAITS_SINKS
+    }
+}
+
 pub(super) struct Catalog {
     pub(super) file: Arc<Definitions>,
     pub(super) redacted_file: Value,

@@ -116,7 +116,17 @@ fn broken(all: &[Broken]) -> Option<Problem> {
         Some(source) => format!("source {}.{source}", broken.tenant),
         None => format!("tenant {}", broken.tenant),
     };
-    let summary = format!("Cannot load {}.", names(all.iter().map(label), all.len()));
+    let sentence = |start: &str, group: Vec<&Broken>| {
+        let list = names(group.iter().copied().map(label), group.len());
+        (!group.is_empty()).then(|| format!("{start} {list}."))
+    };
+
+    let (awaiting, unloaded): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.awaits_sinks());
+    let sentences = [
+        sentence("Cannot load", unloaded),
+        sentence("No sink receives the hooks of", awaiting),
+    ];
+    let summary = Vec::from_iter(sentences.into_iter().flatten()).join(" ");
     let advice = format!("{}: {}.", label(first), first.error);
     Some(Problem {
         command: Some("dispatcher tenants list --broken".to_owned()),

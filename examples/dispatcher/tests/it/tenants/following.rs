@@ -32,6 +32,10 @@ async fn a_source_without_sinks_needs_those_of_its_tenant() {
     };
     let problem = alarm().await.unwrap();
     assert_eq!(problem["level"], "critical");
+    assert_eq!(
+        problem["summary"],
+        "No sink receives the hooks of source acme.billing."
+    );
     has(&problem.to_string(), "no longer has sinks");
 
     let change = host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
