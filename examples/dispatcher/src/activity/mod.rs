@@ -263,7 +263,10 @@ pub(super) async fn erase_tenant(db: &impl Recording, tenant: &str, until: i64) 
         let condition = format!("tenant = $1 AND {time} <= {until}");
         table.delete(db, &condition, tenant.into()).await?;
     }
-    Ok(())
+
+    // A delivery that was in flight succeeds after the tenant has ended.
+    let deliveries = format!("tenant = $1 AND source LIKE '{DELIVERY_PREFIX}%'");
+    LAST_HOOKS.delete(db, &deliveries, tenant.into()).await
 }
 
 struct Table {

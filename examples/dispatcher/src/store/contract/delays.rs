@@ -3,8 +3,10 @@
 use dispatch_api::dispatch::UNROUTED;
 
 use super::fixture::{Fixture, HOUR, ORDERED, dead, delivered, hook_of, retry};
+use crate::model::Cutoff;
 
 on_both_stores!(
+    an_erasure_covers_a_success_after_its_cutoff,
     the_history_of_a_lane_outlasts_its_node,
     the_retries_of_one_tenant_hide_no_other,
     unrouted_hooks_are_counted_up_to_a_limit_for_each_tenant
@@ -79,6 +81,26 @@ async fn unrouted_hooks_are_counted_up_to_a_limit_for_each_tenant(store: Fixture
         groups.sort();
         assert_eq!(groups.join(", "), expected);
     }
+}
+
+async fn an_erasure_covers_a_success_after_its_cutoff(store: Fixture) {
+    for tenant in ["acme", "globex"] {
+        for end in [dead(), delivered()] {
+            let hook = hook_of(tenant, "github", "{}", &["main"]);
+            store.add_ended(hook, end).await;
+        }
+    }
+
+    let cutoff = Cutoff {
+        at: 1,
+        ..Cutoff::NONE
+    };
+    store.erase_tenant("acme", cutoff).await.unwrap();
+
+    let sql = "SELECT tenant FROM last_hooks WHERE source <> 'github'";
+    let rows = store.rows(sql).await;
+    let tenants = rows.iter().map(|row| row.get::<String>("tenant").unwrap());
+    assert_eq!(Vec::from_iter(tenants), ["globex"]);
 }
 
 async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
