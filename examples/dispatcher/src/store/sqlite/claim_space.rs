@@ -153,6 +153,9 @@ impl Sqlite {
         failed.take_if(|it| it.at.elapsed() >= REWRITE_BACKOFF);
         if store.missing_bytes == 0 && failed.is_none() {
             let error = self.rewrite().await.err();
+            if let Some(error) = &error {
+                tracing::warn!(%error, "the store cannot return freed space yet; retrying in an hour");
+            }
             *failed = error.map(|error| FailedRewrite {
                 at: Instant::now(),
                 error,

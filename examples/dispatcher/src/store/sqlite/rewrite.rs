@@ -54,7 +54,7 @@ enum RewriteError {
 
 impl From<RewriteError> for StoreError {
     fn from(error: RewriteError) -> Self {
-        let problem = format!("cannot rewrite the SQLite file to remove deleted data: {error}");
+        let problem = format!("cannot rewrite the SQLite file: {error}");
         match error {
             RewriteError::NoSpace(_) | RewriteError::InUse => Self::Conflict(problem.into()),
             _ => Self::Unavailable(problem.into()),
