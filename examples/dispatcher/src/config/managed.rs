@@ -10,15 +10,13 @@ use std::sync::{Arc, LazyLock};
 use dispatch_api::__private::{
     credential_templates, warn_of_unset_credentials, with_sinks_of_tenant,
 };
-use dispatch_api::plugin::{
-    BuildError, HostServices, OptionsSchema, Problems, read_options, unknown,
-};
+use dispatch_api::plugin::{BuildError, OptionsSchema, Problems, read_options, unknown};
 use dispatch_api::routes::{NamedSink, RouteId, RouteTable};
 use schemars::schema_for;
 use serde_json::Value;
 
 pub(crate) use self::sink_list::CONFIGURED;
-use self::sink_list::SinkList;
+use self::sink_list::{SinkList, SpecOrigin};
 pub(crate) use super::routes::NO_EVENT_TYPE;
 use super::routes::{route_source, warn_of_expiry};
 pub(crate) use super::sinks::TenantSecret;
@@ -147,7 +145,7 @@ impl Compiler {
             problems.add("sinks", format!("expected at most {MAX_SINKS} sinks"));
         }
         problems.into_result(())?;
-        let mut compiled = self.compile(key, spec, &self.file.managed.for_requests);
+        let mut compiled = self.compile(key, spec, SpecOrigin::Request);
         self.check_references(spec, &mut compiled.problems);
         if !compiled.problems.is_empty() {
             return Err(compiled.problems);
@@ -175,12 +173,12 @@ impl Compiler {
 
     /// Compiles a specification from the store.
     pub(crate) fn load(&self, key: &ConfigKey, spec: &Spec) -> Compiled {
-        self.compile(key, spec, &self.file.managed.for_stored)
+        self.compile(key, spec, SpecOrigin::Store)
     }
 
-    fn compile(&self, key: &ConfigKey, spec: &Spec, services: &HostServices) -> Compiled {
+    fn compile(&self, key: &ConfigKey, spec: &Spec, origin: SpecOrigin) -> Compiled {
         let mut problems = Problems::new();
-        let mut list = SinkList::new(self, key, services);
+        let mut list = SinkList::new(self, key, origin);
         let (routes, source) = match source_id(key) {
             Some(id) => {
                 let mut raw: RawSource = read_options(&spec.clone().into(), &mut problems);

@@ -19,9 +19,17 @@ use crate::model::ConfigKey;
 /// The kind of an entry that refers to a sink of the file.
 pub(crate) const CONFIGURED: &str = "configured";
 
+/// Where a specification comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SpecOrigin {
+    Request,
+    Store,
+}
+
 pub(super) struct SinkList<'a> {
     compiler: &'a Compiler,
     key: &'a ConfigKey,
+    origin: SpecOrigin,
     services: &'a HostServices,
     prefix: String,
     pub(super) sinks: Vec<NamedSink>,
@@ -46,11 +54,11 @@ struct Entry {
 }
 
 impl<'a> SinkList<'a> {
-    pub(super) fn new(
-        compiler: &'a Compiler,
-        key: &'a ConfigKey,
-        services: &'a HostServices,
-    ) -> Self {
+    pub(super) fn new(compiler: &'a Compiler, key: &'a ConfigKey, origin: SpecOrigin) -> Self {
+        let services = match origin {
+            SpecOrigin::Request => &compiler.file.managed.for_requests,
+            SpecOrigin::Store => &compiler.file.managed.for_stored,
+        };
         let prefix = match source_id(key) {
             Some(id) => format!("{id}."),
             None => format!("{}:", key.tenant),
@@ -58,6 +66,7 @@ impl<'a> SinkList<'a> {
         Self {
             compiler,
             key,
+            origin,
             services,
             prefix,
             sinks: Vec::new(),
@@ -211,8 +220,11 @@ impl<'a> SinkList<'a> {
                 _ if is_of_tenant && self.key.source.is_some() => {
                     "; to use the tenant's sinks, name none".to_owned()
                 }
-                Some(similar) => format!("; the closest name is `{similar}`"),
-                None => String::new(),
+                // A tenant's token can read a stored error, and the sink may be another tenant's.
+                Some(similar) if self.origin == SpecOrigin::Request => {
+                    format!("; the closest name is `{similar}`")
+                }
+                _ => String::new(),
             };
             let name = shown(&entry.name, 200);
             problems.add(

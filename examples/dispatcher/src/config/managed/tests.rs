@@ -1,6 +1,6 @@
 use std::cell::Cell;
 
-use dispatch_api::plugin::{Registry, SinkPlugin};
+use dispatch_api::plugin::{HostServices, Registry, SinkPlugin};
 use dispatch_api::routes::TenantRoutes;
 use serde_json::json;
 

@@ -6,8 +6,9 @@ use tokio::time::timeout;
 
 use super::Api;
 use super::shop::Shop;
+use crate::support::service::Service;
 use crate::support::stores::on_both_stores;
-use crate::support::{self, Ran, client_builder, has};
+use crate::support::{self, Ran, client_builder, has, signal};
 use crate::test_size::sized;
 use crate::wait::HANG_TIMEOUT;
 
@@ -331,6 +332,51 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
     assert!(!without_bodies.to_string().contains("Order of"));
 }
 
+async fn no_suggestion_or_warning_shows_another_tenant_to_a_limited_token() {
+    let scopes = format!("{TENANT_SCOPES} tenant:org1 tenant:org3");
+    let sqs = support::server_with(&["hooks"]).await;
+    let removed = "[sinks.to-org1]\nkind = 'http'\nallow_private = true\nurl = ";
+    let removed = format!("{removed}'{}'\n", sqs.endpoint());
+    let tokens = tokens("admin", &["", &scopes]);
+    let mut shop = Shop::start(&format!("{tokens}{removed}[sinks.to-org2]\nkind = 'log'")).await;
+
+    let queue = json!({
+        "name": "out", "kind": "sqs", "queue_url": sqs.queue_url("hooks"), "region": "us-east-1",
+        "access_key_id": "test", "secret_access_key": "test",
+        "assume_role": {"role_arn": "arn:aws:iam::123456789012:role/a", "external_id": "same"},
+    });
+    for (tenant, name) in [("org2", "sales"), ("org1", "billing")] {
+        let source = json!({"name": name, "sinks": [format!("to-{tenant}"), queue]});
+        let path = format!("/v1/tenants/{tenant}/sources");
+        let (status, body) = api(&shop, "").post(&path, source).await;
+        assert_eq!(status, 201, "{body}");
+        let is_warned = body.to_string().contains("`org2` has the same");
+        assert_eq!(is_warned, tenant == "org1", "{body}");
+    }
+
+    // With `trust_url_tenant`, every tenant exists, and none is suggested.
+    let file = shop.workplace.read("dispatcher.toml").replace(&removed, "");
+    let file = file.replace("trust_url_tenant = true", "");
+    signal(&shop.service.child, "-TERM");
+    shop.service.child.wait().await.unwrap();
+    shop.workplace.write("dispatcher.toml", &file);
+    shop.service = Service::start(&shop.workplace, &[]).await;
+
+    let limited = api(&shop, &scopes);
+    for (path, expected) in [
+        ("/v1/tenants/org1/sources/billing", "has no sink `to-org1`"),
+        ("/v1/tenants", "has no sink `to-org1`"),
+        ("/v1/tenants/org1/sources/sales", "source_not_found"),
+        ("/v1/tenants/org3/sinks", "`dispatcher tenants list`"),
+        ("/v1/sinks/to-org3", "forbidden"),
+        ("/v1/series?tenant=org1&sink=to-org3", "sink_not_found"),
+    ] {
+        let body = limited.get(path).await.to_string();
+        has(&body, expected);
+        assert!(!body.contains("org2"), "{path}: {body}");
+    }
+}
+
 async fn the_gateway_requires_the_scope_and_the_tenant() {
     let folder = tempfile::tempdir().unwrap();
     let config = [
@@ -390,6 +436,7 @@ async fn a_reload_revokes_a_scope_and_ends_its_stream() {
 on_both_stores!(
     every_route_requires_exactly_its_scopes,
     a_tenant_limited_token_reads_only_its_tenants,
+    no_suggestion_or_warning_shows_another_tenant_to_a_limited_token,
     the_gateway_requires_the_scope_and_the_tenant,
     a_reload_revokes_a_scope_and_ends_its_stream,
 );

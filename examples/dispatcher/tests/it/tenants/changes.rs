@@ -79,7 +79,11 @@ async fn an_invalid_sink_or_filter_names_field_and_cause_and_changes_nothing() {
     for (invalid, field, cause) in [
         (json!(5), "", "expected an object"),
         (json!({}), ".kind", "is missing"),
-        (json!("mian"), ".name", "has no sink `mian`"),
+        (
+            json!("mian"),
+            ".name",
+            "has no sink `mian`; the closest name is `main`",
+        ),
         (sink("kind", json!("sqss")), ".kind", "did you mean `sqs`"),
         (sink("name", json!("a:b")), ".name", "letters, digits"),
         (sink("name", json!("valid")), ".name", "another sink"),
