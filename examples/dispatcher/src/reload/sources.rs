@@ -135,6 +135,7 @@ impl Live {
             return Err(self.unmet(key, expect));
         }
 
+        let omits_sinks = !spec.contains_key("sinks");
         let (mut spec, stored) = (for_storage(spec), self.stored_spec(key));
         if spec.remove("keep_unchanged") == Some(Value::Bool(true))
             && let Some(stored) = &stored
@@ -153,6 +154,10 @@ impl Live {
 
         let mut effects = writer.preview(key, &compiled).await?;
         effects.warnings.extend(warnings::of_bypass(&bypassed));
+        if omits_sinks && stored.as_ref().is_some_and(|it| !follows_tenant(it)) {
+            effects.warnings.push(warnings::OMITTED_SINKS.to_owned());
+        }
+
         let verification = stored.and_then(|stored| warnings::of_verification(&stored, &spec));
         let consequences = verification.into_iter().chain(effects.warnings);
         Ok(Plan {

@@ -5,6 +5,10 @@ use serde_json::Value;
 use crate::model::Spec;
 use crate::routing::{BacklogMove, MoveOutcome};
 
+/// A request that only means to change a secret can forget the source's sinks.
+pub(super) const OMITTED_SINKS: &str = "sinks: is not set, so the tenant's sinks replace those of \
+                                        this source: to keep its sinks, list them";
+
 /// Warns of the pending deliveries that no sink will receive.
 pub(super) fn of_backlog(moves: &[BacklogMove]) -> impl Iterator<Item = String> {
     moves.iter().filter(|it| it.pending > 0).filter_map(|it| {

@@ -76,7 +76,21 @@ async fn a_source_that_bypasses_its_tenants_sinks_gets_a_warning() {
     }
 }
 
+async fn a_source_that_loses_its_sinks_by_omission_gets_a_warning() {
+    let host = Host::start("").await;
+    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
+    host.create_source(json!({"name": "billing", "sinks": ["main"]}))
+        .await;
+
+    for had_sinks in [true, false] {
+        let change = host.call(Method::PUT, BILLING, json!({}), 200).await;
+        let is_warned = change.to_string().contains("sinks: is not set");
+        assert_eq!(is_warned, had_sinks, "{change}");
+    }
+}
+
 on_both_stores!(
+    a_source_that_loses_its_sinks_by_omission_gets_a_warning,
     a_source_that_bypasses_its_tenants_sinks_gets_a_warning,
     a_source_without_sinks_can_be_sent_back_with_its_secret_redacted,
     a_source_without_sinks_needs_those_of_its_tenant,
