@@ -268,7 +268,7 @@ impl Catalog {
                 source = new.source,
                 error = new.error,
                 broken = broken.len(),
-                "cannot build a stored tenant or source; the affected deliveries stay pending"
+                "cannot use a stored tenant or source; the affected deliveries stay pending"
             );
         }
 

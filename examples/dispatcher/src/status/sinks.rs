@@ -91,7 +91,11 @@ fn mark_broken(sinks: &mut [Assessed], broken: &[Broken]) {
     } in sinks
     {
         let is_own = prefixes.contains(sink.name.trim_end_matches(|c| c != ':' && c != '.'));
-        let mut is_broken = is_own;
+        // A source whose tenant has lost its sinks keeps its hooks at the removed ones.
+        let owner = sink.name.split_once(':').map(|(tenant, _)| tenant);
+        let is_removed = sink.kind.is_none() && owner.is_some_and(|it| tenants.contains(it));
+
+        let mut is_broken = is_own || (is_removed && sink.waiting > 0);
         for lane in &mut findings.lanes {
             let is_missing = sink.kind.is_none() && tenants.contains(&*lane.tenant_id);
             if lane.state != SinkHealth::Paused && (is_own || is_missing) {

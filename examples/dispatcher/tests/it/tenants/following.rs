@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::fixture::{ACME, Host, with};
 use crate::support::has;
 use crate::support::stores::on_both_stores;
+use crate::wait::until;
 
 const SOURCES: &str = "/v1/tenants/acme/sources";
 const BILLING: &str = "/v1/tenants/acme/sources/billing";
@@ -37,6 +38,12 @@ async fn a_source_without_sinks_needs_those_of_its_tenant() {
         "No sink receives the hooks of source acme.billing."
     );
     has(&problem.to_string(), "no longer has sinks");
+    until("the removed sink is shown as broken", async || {
+        let status = host.get("/v1/status").await;
+        let mut sinks = status["sinks"].as_array().unwrap().iter();
+        sinks.any(|it| it["name"] == "acme:out" && it["state"] == "broken")
+    })
+    .await;
 
     let change = host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
     assert_eq!(change["warnings"], json!([]));
