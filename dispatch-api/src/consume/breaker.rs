@@ -45,7 +45,9 @@ pub(super) struct Identity {
     id: String,
     /// Set if the source retries with a copy, which has the same body but another id.
     body: Option<Bytes>,
+    /// Whether this is the message's first delivery, or the source reports no delivery count.
     is_first: bool,
+    /// Whether the message is dead-lettered unless this delivery is acknowledged.
     is_last: bool,
 }
 
@@ -69,6 +71,8 @@ impl Identity {
         self.is_first && !self.is_last
     }
 
+    /// Whether this is the same message as `other`: it has the same id, or it is a retry copy with
+    /// the same body.
     pub(super) fn is_attempt_of(&self, other: &Self) -> bool {
         self.id == other.id || !self.is_first && self.body.is_some() && self.body == other.body
     }
@@ -98,6 +102,7 @@ pub(super) enum Permit {
 
 #[derive(Debug)]
 pub(super) struct Breaker {
+    /// The longest time that the breaker stays open before it is bypassed.
     limit: Duration,
     last_ticket: Ticket,
     has_succeeded: bool,
@@ -108,6 +113,8 @@ pub(super) struct Breaker {
 enum State {
     Disabled,
     Closed(FirstDeliveries),
+    /// `opened_by` is the last failure of the row. Only a success with a later ticket closes the
+    /// breaker.
     Open {
         opened_by: Ticket,
         /// The time at which the breaker reaches its time limit and is bypassed, or `None` if that
@@ -115,8 +122,8 @@ enum State {
         bypass_at: Option<Instant>,
         probes: Probes,
         /// Whether the consumer holds nothing, and receives only probes. Holding is useless if the
-        /// failures that opened the breaker were all last attempts, and harmful if it keeps groups
-        /// from consumers that work.
+        /// failures that opened the breaker were all last attempts. It is harmful if the broker
+        /// locks a held message's group, which a healthy consumer could otherwise handle.
         is_probing_only: bool,
     },
     /// The breaker has reached its time limit. The messages themselves may be causing the failures,
@@ -265,6 +272,7 @@ impl Breaker {
             {
                 self.state = State::Closed(FirstDeliveries::default());
             }
+            // The probe showed neither a failure nor a recovery, so allow another at once.
             (State::Open { probes, .. }, Verdict::Inconclusive)
                 if probes.latest == Some(ticket) =>
             {
@@ -319,6 +327,7 @@ impl FirstDeliveries {
     /// Finds a row of failures with no running delivery inside the row and no success after it.
     /// Returns the ticket of the row's last failure.
     fn end_of_failed_row(&self) -> Option<Ticket> {
+        // Each pair is the first and the last ticket of a window of `FAILURES_TO_OPEN` failures.
         let ends = self.failed.keys().skip(FAILURES_TO_OPEN - 1);
         self.failed.keys().zip(ends).find_map(|(&start, &end)| {
             let is_unbroken = self.running.range(start..end).next().is_none();
@@ -338,6 +347,7 @@ struct Probes {
     is_due: bool,
     /// The number of held deliveries that the last probe settled.
     size: usize,
+    /// The ticket of the first handler to start after the latest probe's message arrived.
     latest: Option<Ticket>,
 }
 

@@ -11,7 +11,7 @@ use crate::host_identity::host_region;
 use crate::region::{EndpointVariant, regional_endpoint};
 
 const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL_SQS";
-/// Deliberately ignored: users set it for their claim store alone.
+/// Read only to warn that it is ignored: users set it for their claim-check store alone.
 const GENERAL_VARIABLE: &str = "AWS_ENDPOINT_URL";
 
 /// The options that locate a queue.
@@ -33,6 +33,14 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Location<'a> {
+    /// Resolves the region and the endpoint. The endpoint is the first of these that applies:
+    ///
+    /// 1. The option `endpoint`.
+    /// 2. The origin of the queue's URL, if the user gave a URL and not an ARN or a name.
+    /// 3. `AWS_ENDPOINT_URL_SQS`.
+    /// 4. The AWS endpoint of the region.
+    ///
+    /// The caller must check `problems` even if the result is `Some`.
     pub(super) fn resolve(
         &self,
         services: &HostServices,
@@ -59,7 +67,7 @@ impl<'a> Location<'a> {
             .ok_or("missing: this region's endpoint is unknown; set it, or use the queue's URL");
         let endpoint = problems.ok_at("endpoint", endpoint)?;
 
-        // The SDKs also prefer an explicit endpoint to the variables, so that is no surprise.
+        // An explicit endpoint needs no warning, because the SDKs also prefer it to the variables.
         if self.endpoint.is_none() && problems.is_empty() {
             warn_of_ignored_variable(&endpoint, services);
         }
@@ -70,7 +78,8 @@ impl<'a> Location<'a> {
         })
     }
 
-    /// Takes the region from the option, then from an AWS host name, then from the host.
+    /// Takes the region from the option, then from an AWS host name, then from the application or
+    /// its environment. Also reports regions that conflict, and AWS URLs without HTTPS.
     fn region(
         &self,
         endpoint: Option<&Url>,
@@ -118,7 +127,8 @@ fn warn_of_ignored_variable(endpoint: &Url, services: &HostServices) {
         return;
     }
 
-    // A program may validate its options before it starts to log, which must not count.
+    // Record the value as reported only if logging is enabled. A program may validate its options
+    // before it starts to log, and that must not suppress the later warning.
     if tracing::enabled!(tracing::Level::WARN) && !is_first_report(value) {
         return;
     }
@@ -128,15 +138,18 @@ fn warn_of_ignored_variable(endpoint: &Url, services: &HostServices) {
     );
 }
 
-/// The state belongs to the process, like the variable. A host may build a sink for each tenant.
+/// Records `value`, and returns whether it is new to this process. An application may build a sink
+/// for each tenant, and each would otherwise repeat the warning.
 fn is_first_report(value: String) -> bool {
     static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
     reported.insert(value)
 }
 
-/// For a sink without keys of its own. Its requests carry the host's session token and a signature
-/// that can be replayed, so a restricted sink may send them only to AWS and to allowed endpoints.
+/// Checks the endpoint and the proxy of a sink that uses the host application's AWS credentials.
+///
+/// Its requests carry the session token and a signature that can be replayed, so a restricted sink
+/// may send them only to AWS, to `AWS_ENDPOINT_URL_SQS` and to allowed endpoints.
 pub(super) fn check_restrictions(
     target: &Target<'_>,
     proxy: Option<&Url>,
@@ -148,6 +161,7 @@ pub(super) fn check_restrictions(
     let Some(restrictions) = services.restrictions() else {
         return;
     };
+
     let is_allowed = |url: &Url| restrictions.allows_endpoint(crate::PLUGIN.kind, url.as_str());
     let is_trusted = aws_region(&target.endpoint).is_some() || target.set_by == ENDPOINT_VARIABLE;
     if !is_trusted && !is_allowed(&target.endpoint) {

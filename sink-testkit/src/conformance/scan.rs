@@ -7,10 +7,11 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
 use super::failure::{Checked, Failure};
 
-/// Finds a value in text, either verbatim or in an encoding in which it could leak: hex,
-/// percent-encoding, JSON escapes, or base64 at any alignment.
+/// Finds a value in text: verbatim, reversed, cut to its first half, in hex, with every byte
+/// percent-encoded, or in base64 at any alignment.
 #[derive(Clone, Debug)]
 struct Scanner {
+    /// Pairs of a form's name, for the failure message, and the text to search for.
     forms: Vec<(&'static str, String)>,
 }
 
@@ -18,7 +19,7 @@ struct Scanner {
 const LEAST: usize = 12;
 
 impl Scanner {
-    /// Creates a scanner for this value.
+    /// Creates a scanner for this value. Fails if the value has fewer than `LEAST` bytes.
     fn new(value: &str) -> Result<Self, String> {
         if value.len() < LEAST {
             let found = value.len();
@@ -44,7 +45,8 @@ impl Scanner {
             (1, "in base64, shifted"),
             (2, "in base64, shifted twice"),
         ] {
-            // The bytes around the value affect only the first and last base64 characters.
+            // Base64 encodes 3 bytes as 4 characters, and the value may start `shift` bytes into
+            // such a group. Drop the groups that it shares with the unknown bytes around it.
             for engine in [&STANDARD_NO_PAD, &URL_SAFE_NO_PAD] {
                 let mut bytes = vec![0; shift];
                 bytes.extend_from_slice(value.as_bytes());
@@ -87,6 +89,7 @@ fn percent_encoded(value: &str) -> String {
     encoded
 }
 
+/// Rounds `index` down to a character boundary.
 fn floor(text: &str, mut index: usize) -> usize {
     while !text.is_char_boundary(index) {
         index -= 1;

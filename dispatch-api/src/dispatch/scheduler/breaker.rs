@@ -10,8 +10,9 @@
 //! breaker for the time that the destination requested (Backpressure).
 //!
 //! The delay between rounds is an eighth of the outage so far, from 1 to 15 seconds. A round has up
-//! to 8 probes, including retries, so a long outage costs about 32 requests per minute. A lane that
-//! fails again within 10 seconds of recovering gets 32 probes at once (Recovery).
+//! to 8 probes, including retries, so a long outage costs about 32 requests per minute. If a lane's
+//! breaker opens again within 10 seconds of recovering, a round of 32 probes starts without a delay
+//! (Recovery). At most one fresh member's probe and one suspect's probe are in flight at a time.
 //!
 //! While a breaker is open, a hook's backoff is at most 45 seconds, so that the next probe follows
 //! within a minute. This limit does not apply if the destination has requested a longer delay, or
@@ -52,7 +53,9 @@ pub(super) struct Breaker {
     last_success: Option<Instant>,
     /// When a success last closed it.
     closed_at: Option<Instant>,
+    /// Whether a fresh member's probe is in flight.
     has_fresh_probe: bool,
+    /// Whether a suspect's probe is in flight.
     has_suspect_probe: bool,
 }
 
@@ -129,6 +132,7 @@ impl Breaker {
         }
     }
 
+    /// Records the start or the end of a request that `admit` allowed.
     pub(super) fn set_running(&mut self, admission: Admission, is_running: bool) {
         match admission {
             Admission::Normal => {}
@@ -137,6 +141,8 @@ impl Breaker {
         }
     }
 
+    /// Records a success and closes the breaker, unless the request departed before the end of a
+    /// delay that a throttle may have caused.
     pub(super) fn succeeded(&mut self, departed: Instant, now: Instant) {
         self.last_success = self.last_success.max(Some(departed));
         match self.open {
@@ -148,8 +154,10 @@ impl Breaker {
         self.close();
     }
 
+    /// Records a failure. `THRESHOLD` failures open a closed breaker. If the breaker is open, the
+    /// last failed probe of a round starts the next delay.
     pub(super) fn failed(&mut self, evidence: Evidence, members: Members, now: Instant) {
-        // The throttle is over, and one failure is no evidence of an outage.
+        // Close a breaker whose throttle has ended: one failure is no evidence of an outage.
         self.open
             .take_if(|open| open.cause == Cause::Throttle && open.until <= evidence.departed);
         if !self.is_new(&evidence) {
@@ -159,7 +167,8 @@ impl Breaker {
 
         let since = self.opened_at().unwrap_or(now);
         let outage = now - since;
-        // A run of poison hooks looks like an outage, and one probe per delay would not pass it.
+        // A round has one probe per 2 seconds of outage. A run of poison hooks looks like an
+        // outage, and one probe per round would take too long to reach a good hook behind them.
         let probes = (outage.as_secs() as usize / 2).clamp(1, MAX_PROBES);
         let threshold = self
             .open
@@ -174,8 +183,9 @@ impl Breaker {
         let is_relapse = members == Members::Hooks
             && self.open.is_none()
             && self.closed_at.is_some_and(|at| now - at < RECENT);
-        // The delay depends on the length of the outage and not on the number of probes, so forced
-        // probes do not lengthen it.
+
+        // The delay depends on the length of the outage and not on the number of probes, so probes
+        // that `retry_at` starts early do not lengthen it.
         let delay = (outage / OUTAGE_DIVISOR).min(MAX_DELAY);
         let (delay, min_probes) = match is_relapse {
             true => (Duration::ZERO, 4 * MAX_PROBES),

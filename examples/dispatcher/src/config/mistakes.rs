@@ -1,4 +1,5 @@
-//! Common mistakes in the file: better texts for their errors, and warnings for those that are valid.
+//! Detects common mistakes in the configuration file. Replaces generic errors with specific advice,
+//! and warns of settings that are valid but probably unintended.
 
 use std::collections::BTreeMap;
 
@@ -26,13 +27,16 @@ const SECTIONS: [&str; 9] = [
 /// The durations whose key names no unit.
 const DURATIONS: [(&str, &str); 2] = [("notify", "after"), ("store", "keep")];
 
+/// Deserializes a whole configuration, only to report its problems, such as unknown keys.
 type Reader = fn(&Value, &mut Problems);
 
-/// Replaces the errors whose general text would not lead to the remedy. `read` reports the problems of a file.
+/// Rewrites the errors caused by a duration without a unit, a setting under the wrong header, or a
+/// name with a dot.
 pub(super) fn explain(file: &Value, read: Reader, problems: &mut Problems) {
     if problems.is_empty() {
         return;
     }
+
     for (section, key) in DURATIONS {
         if file[section][key].is_number() {
             let text = format!("has no unit: {}", ValueError::Duration);
@@ -50,6 +54,7 @@ pub(super) fn explain(file: &Value, read: Reader, problems: &mut Problems) {
 /// Finds headers such as `[tenants.acme.com]`, which TOML reads as a table inside `acme`.
 fn explain_dotted_names(tables: &Value, section: &str, problems: &mut Problems) {
     for (name, table) in tables.as_object().into_iter().flatten() {
+        // Such a header leaves `acme` with nothing but subtables. `key` is then `com`.
         let members = table
             .as_object()
             .filter(|it| it.values().all(Value::is_object));
@@ -57,7 +62,8 @@ fn explain_dotted_names(tables: &Value, section: &str, problems: &mut Problems) 
             continue;
         };
 
-        // The keys of a sink are not read if it has no `kind`.
+        // `key` is probably part of a name if it was reported as unknown. A sink without `kind`
+        // gets no such report, so also look for a `kind` that ended up in the subtable.
         let path = format!("{section}.{name}");
         let is_unknown = |it: &Problem| it.path == format!("{path}.{key}") && is_unknown_key(it);
         let is_name = table[key]["kind"].is_string() || problems.iter().any(is_unknown);
@@ -82,7 +88,8 @@ fn explain_misplaced(value: &Value, path: &str, read: Reader, problems: &mut Pro
         let path = format!("{path}.{name}");
         let settings = member.as_object().filter(|_| SECTIONS.contains(&&**name));
         for (key, value) in settings.into_iter().flatten() {
-            // The table may have a key with the section's name, as `http` of an SQS sink.
+            // The unknown key is usually the section's name. It is one level deeper if the table
+            // has a valid key of that name, such as `http` in an SQS sink.
             let places = [path.clone(), format!("{path}.{key}")];
             let is_unknown = |place: &&String| {
                 let mut all = problems.iter();
@@ -102,6 +109,7 @@ fn explain_misplaced(value: &Value, path: &str, read: Reader, problems: &mut Pro
     }
 }
 
+/// Whether `[section]` has this key. Tests that by reading a configuration that sets nothing else.
 fn is_setting(section: &str, key: &str, value: &Value, read: Reader) -> bool {
     let mut problems = Problems::new();
     read(&json!({ section: { key: value } }), &mut problems);
@@ -135,6 +143,8 @@ pub(super) fn warn_of_routes(
         problems.warn("notify.sinks", text);
     }
 
+    // Find tenants whose names differ only in case. If a tenant has no table of its own, the
+    // warning points to a source that names it.
     let mut spellings = BTreeMap::new();
     for (name, tenant) in &routes.tenants {
         if let Some(other) = spellings.insert(name.to_ascii_lowercase(), name) {

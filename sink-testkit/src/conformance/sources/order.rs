@@ -48,6 +48,7 @@ impl Running {
         }
     }
 
+    /// Returns the peak number of concurrent handlers for one key, and for all keys together.
     fn most(&self) -> (usize, usize) {
         let (_, most, most_of_all) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (most, most_of_all)
@@ -65,7 +66,10 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     let retries = context.has(Capability::SingleRetry);
     let retried = ids[2 * KEYS..3 * KEYS].to_vec();
     let (seen, running) = (Seen::default(), Running::default());
+    // The handler's clones share their state with `seen` and `running`.
     let (noted, begun) = (seen.clone(), running.clone());
+
+    // Handlers take a random time, so that they overlap if the source allows it.
     let pauses: Vec<u64> = (0..30).map(|_| 1 + context.random(20) as u64).collect();
     let consuming = until_acked(&queue, ids.len(), move |received| {
         let key = received.group().unwrap_or_default().to_owned();
@@ -86,6 +90,8 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     });
     consuming.await?;
 
+    // Number each key's ten messages in the order of sending. `places` lists those numbers in the
+    // order of handling, so the retried message, number 2, appears twice.
     let seen = seen.all();
     for key in 0..KEYS {
         let of_key: Vec<&String> = ids.iter().skip(key).step_by(KEYS).collect();
@@ -116,11 +122,15 @@ async fn order_outlives_a_handover(context: &Context<'_>) -> Checked {
     let (first, _) = context.queue_of(0).await?;
     let hooks = [0; 4].map(|_| context.hook().with_key("quay-7"));
     let ids = context.put(&first.destination, &hooks).await?;
+
+    // Acknowledge only the first message, and close while later ones are received but unsettled.
     let delivery = first.next_is(&ids[0]).await?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     let held = first.receive(2).await?;
     first.close().await?;
     drop(held);
+
+    // The next subscription must deliver the other three in order.
     let second = first.another().await?;
     let handled = second.handle_all(|_| Settlement::Ack).await?;
     check_eq("after the handover", &ids[1..].to_vec(), &handled)

@@ -1,4 +1,7 @@
-//! What a node knows about its membership in the cluster.
+//! A node's in-memory record of its lease, its leadership and its contact with the database.
+//!
+//! `postgres/lease.rs` renews the lease. `postgres/recovery.rs` uses this record to decide when it
+//! may release the claims of other nodes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,14 +18,15 @@ pub(crate) struct Lease {
     node: i64,
     leased_until: Option<Instant>,
     is_leader: bool,
-    /// Including this one, as of the last renewal.
+    /// The number of nodes with a lease, including this one, as of the last renewal.
     live_nodes: u32,
-    /// The first `node` of this process.
+    /// The id of this process in `presences`: the `node` of its first lease, or 0 before that.
     process: i64,
-    /// Its row in `presences` stays alive even while it does not claim.
+    /// Whether this process votes on which version of the routes is active. If so, each renewal
+    /// refreshes its row in `presences`, even while the process claims nothing.
     has_vote: bool,
     contact: Contact,
-    /// Since when each of the other nodes has had no session.
+    /// The time at which each other node was first seen without a database session, by node id.
     sessionless_since: HashMap<i64, Instant>,
 }
 
@@ -82,6 +86,8 @@ impl Lease {
         self.leased_until = Some(at);
     }
 
+    /// Removes and returns all entries. The caller records again the nodes that still have no
+    /// session, so a node that has reconnected is forgotten.
     pub(crate) fn take_sessionless(&mut self) -> HashMap<i64, Instant> {
         std::mem::take(&mut self.sessionless_since)
     }
@@ -100,12 +106,15 @@ impl Lease {
     }
 }
 
-/// For how long a node has reached the database. A lease that lapsed during an outage does not
-/// show that its node has gone.
+/// Tracks how long this node has reached the database without interruption. Another node's lease
+/// may have expired only because the database was down, so recovery waits after an outage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Contact {
+    /// The first successful renewal query since startup or the last outage.
     since: Option<Instant>,
+    /// The latest successful renewal query.
     last: Option<Instant>,
+    /// Whether a renewal query has ever failed, or a gap has exceeded `MAX_GAP`.
     was_lost: bool,
 }
 
@@ -124,7 +133,8 @@ impl Contact {
         }
     }
 
-    /// Whether every live node has had a lease period to renew its lease.
+    /// Whether the current contact has lasted a lease period, so that every live node has had time
+    /// to renew its lease.
     pub(crate) fn is_steady(self, now: Instant) -> bool {
         self.since
             .is_some_and(|since| (now - since).as_millis() >= LEASE_MS as u128)

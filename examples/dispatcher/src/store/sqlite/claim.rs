@@ -1,4 +1,14 @@
-//! Hands out due deliveries, and reads their hooks.
+//! Claims due deliveries for the dispatcher, and reads their hooks.
+//!
+//! Claims are recorded only in memory, in `Lanes::claimed`. A claimed row stays pending until it is
+//! settled, so the code that reads a lane must skip it.
+//!
+//! - A *lane* is the deliveries of one sink and tenant, sorted by due time and then by hook.
+//! - A lane's *cursor* is a position (`Place`) before which it has no delivery to claim.
+//! - A *turn* is the number of deliveries that a lane may supply before the next lane is served.
+//! - Under strict order, a *key queue* lists the deliveries of one ordering key. Only its head can
+//!   be claimed; the others have the due time `BLOCKED`.
+//! - The `Gate` collects the claimed deliveries, and reports how many more the dispatcher accepts.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,8 +26,8 @@ use crate::store::Key;
 use crate::store::lanes::{Claimed, LONGEST_TURN};
 use crate::store::newest::MAX_RETRIES_READ;
 
-/// The most deliveries that one claim hands out, and that it enters in key queues. Ingest waits
-/// meanwhile.
+/// Limits the work of a claim, because ingest waits meanwhile. `claim_lanes` stops after the pass
+/// that reaches this many deliveries, and `assign_keys` divides this many among its lanes.
 const MAX_PER_CLAIM: usize = 1_024;
 /// The most body bytes that one claim reads to compute ordering keys.
 const MAX_KEYED_BYTES: usize = 8 << 20;
@@ -122,6 +132,7 @@ impl Writer {
         };
 
         self.claim_lanes(claim, &mut round);
+        // Strict lanes stop at a delivery that is in no key queue. Fill the queues, and try again.
         if !round.unkeyed.is_empty() {
             self.transact(|writer, _| writer.assign_keys(claim, &round))?;
             self.claim_lanes(claim, &mut round);
@@ -133,6 +144,8 @@ impl Writer {
         round.error.map_or(Ok(()), Err)
     }
 
+    /// Gives each due lane a turn, and repeats until a pass claims nothing or reaches
+    /// `MAX_PER_CLAIM`. Then records when the next delivery is due.
     fn claim_lanes(&mut self, claim: &mut Gate, round: &mut Round) {
         loop {
             let before = round.claimed;
@@ -144,6 +157,8 @@ impl Writer {
                 if left == 0 {
                     continue;
                 }
+
+                // Share the capacity with the remaining lanes. A paused sink gets only its probes.
                 let turn = (left / remaining).clamp(1, LONGEST_TURN);
                 let turn = self.lanes.turn(&lane.sink, turn);
                 if let Err(error) = self.claim_lane(claim, &lane, first, turn, round) {
@@ -158,6 +173,8 @@ impl Writer {
         }
     }
 
+    /// Claims up to `turn` deliveries from a lane whose cursor is `first`, and updates the cursor.
+    /// Dead-letters the deliveries whose hooks are corrupt.
     fn claim_lane(
         &mut self,
         claim: &mut Gate,
@@ -170,6 +187,9 @@ impl Writer {
         let is_strict = claim.is_strict(sink, tenant);
         let skipped = claim.skipped_sources(sink, tenant);
         let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
+
+        // For a failing lane, the dispatcher may request the newest untried deliveries. If there
+        // are any, start at the oldest of those found instead of at the cursor.
         let newest = match claim.wants_newest(sink, tenant) {
             true => self.newest_untried(lane, turn, round.now)?,
             false => Vec::new(),
@@ -188,6 +208,7 @@ impl Writer {
                 continue;
             }
 
+            // If the loop stops at this row, the row becomes the lane's cursor.
             next = Some(row.place());
             if row.due > round.now {
                 round.next_due = Some(round.next_due.map_or(row.due, |due| due.min(row.due)));
@@ -203,6 +224,7 @@ impl Writer {
 
             next = None;
             row.tries = self.shared.clock.to_steady(row.tries);
+            // `fresh` caches the hooks that were stored last.
             let envelope = match self.fresh.take(row.hook) {
                 Some(envelope) => Ok(envelope),
                 None => read_hook(&self.db, row.hook)?,
@@ -218,6 +240,7 @@ impl Writer {
         }
         drop(statement);
 
+        // After a jump to the newest deliveries, the older ones remain, so the cursor stays.
         let next = if start == first { next } else { Some(first) };
         self.lanes.served(lane, claimed, next);
         round.claimed += claimed;
@@ -242,6 +265,8 @@ impl Writer {
         let mut statement = self.db.prepare_cached(&NEWEST)?;
         let (mut run, mut retries) = (Vec::new(), 0);
 
+        // An earlier search found only retries in the range `skip`. Read the rows that are newer
+        // than that range, and then the older ones.
         for part in [
             params![sink, tenant, skip.last_due, now, i64::MAX],
             params![sink, tenant, i64::MIN, skip.first.due, skip.first.hook],
@@ -318,6 +343,7 @@ impl Writer {
         Ok(None)
     }
 
+    /// Claims a delivery and settles it as a dead letter. If that fails, releases the claim.
     fn dead_letter_corrupt(
         &mut self,
         lane: &Lane,
@@ -331,6 +357,7 @@ impl Writer {
         self.lanes
             .claimed
             .insert(key.clone(), row.claimed(&lane.tenant));
+
         let dead = corrupt(row.key(), id, lane.clone(), row.tries, row.replay, cause);
         let settled = self.transact(|writer, effects| writer.settle(dead, effects));
         if settled.is_err() {
@@ -372,7 +399,8 @@ fn is_of_source(db: &Connection, hook: i64, sources: &[String]) -> rusqlite::Res
     Ok(false)
 }
 
-/// Reads a hook; says what is wrong with a damaged one.
+/// Reads a hook. The inner error describes a corrupt or missing hook. The outer error is any other
+/// failure of the database.
 fn read_hook(db: &Connection, hook: i64) -> rusqlite::Result<Result<Envelope, String>> {
     let select = "SELECT id, source, tenant, request, body, body_size FROM hooks WHERE seq = ?1";
     let read = db.prepare_cached(select)?.query_row([hook], |row| {
