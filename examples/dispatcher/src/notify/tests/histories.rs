@@ -82,7 +82,7 @@ fn disturb(world: &mut World, rng: &mut Rng) {
         (Disturbance::BreakOrRepairStore | Disturbance::RepairStoreOrChangeSink, _)
             if world.store != StoreState::Up =>
         {
-            world.store = StoreState::Up
+            world.store = StoreState::Up;
         }
         (Disturbance::BreakOrRepairStore, _) => {
             use StoreState::{Down, ReadOnly, Unacknowledged};

@@ -1,7 +1,7 @@
 //! Updates a node's state around a settlement. The parent module defines the terms.
 //!
 //! The store calls `begin_settlement`, commits the transitions together with the release of the idle
-//! lanes, and then calls `end_settlement`. Only that last call changes the node's state, so the store
+//! lanes, and then calls `end_settlement`. Only that last call ends the node's claims, so the store
 //! can repeat a settlement that has failed.
 
 use std::collections::{HashMap, HashSet};

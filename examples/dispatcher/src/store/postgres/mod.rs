@@ -10,7 +10,7 @@
 //!
 //! Three rules prevent lock conflicts:
 //!
-//! 1. A settlement locks the node's row before any delivery, so an expired node cannot obstruct its
+//! 1. A settlement locks the node's row before any delivery, so a removed node cannot obstruct its
 //!    successor.
 //! 2. Ingest locks event ids in sorted order, so two nodes cannot deadlock.
 //! 3. Ingest stops waiting for a lock long before `deadlock_timeout`, so PostgreSQL does not abort

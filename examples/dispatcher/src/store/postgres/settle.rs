@@ -203,7 +203,7 @@ impl Postgres {
         taken.iter().map(|row| Ok(row.try_get("hook")?)).collect()
     }
 
-    /// Commits transitions. Repeating the call has no further effect.
+    /// Commits transitions. Repeating the call changes no delivery again.
     pub(super) async fn apply(&self, transitions: &[Transition]) -> Result<()> {
         let owned = self.state().begin_settlement(transitions);
         if transitions.is_empty() && owned.released.is_empty() {
