@@ -146,7 +146,10 @@ impl Live {
         let compiled = writer.validate(key, &spec).await?;
         let mut bypassed = Vec::new();
         if follows_tenant(&spec) {
-            self.check_can_follow(&key.tenant).await?;
+            // A source that already follows accepts hooks, so its secret must stay replaceable.
+            if !stored.as_ref().is_some_and(follows_tenant) {
+                self.check_can_follow(&key.tenant).await?;
+            }
         } else {
             bypassed.extend_from_slice(self.catalog().sinks_of(&key.tenant));
             bypassed.retain(|name| compiled.sinks.iter().all(|sink| sink.name() != name));

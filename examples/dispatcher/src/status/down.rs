@@ -32,6 +32,7 @@ pub(super) fn tenants(
     let down = lanes.iter().filter_map(|(tenant, lane)| {
         let error = lane.error.clone()?;
         let own = failing_since(lane, lane.delivered_at, now).filter(|_| hooks(lane) >= MIN_HOOKS);
+        let own = own.or(dead_lettering_since(lane));
         let since = own.or(of_sink.filter(|_| hooks(lane) > 0 && error.at > delivered_at))?;
         Some((Arc::clone(tenant), LastError { since, ..error }))
     });
@@ -51,6 +52,13 @@ fn failing_since(lane: &History, delivered_at: i64, now: i64) -> Option<i64> {
 
     let since = of_retry.into_iter().chain(of_dead_letter).min();
     since.filter(|since| now - since >= DOWN_AFTER_MS)
+}
+
+/// Since when the lane has produced dead letters, if its failures span long enough. A quiet tenant
+/// has too few recent ones, and its alarm would otherwise end between any two hooks.
+fn dead_lettering_since(lane: &History) -> Option<i64> {
+    let (first, last) = (lane.first_dead_letter_at?, lane.error.as_ref()?.at);
+    (first > lane.delivered_at && last - first >= DOWN_AFTER_MS).then_some(first)
 }
 
 #[cfg(test)]
@@ -107,8 +115,23 @@ mod tests {
         };
         assert_eq!(count_down(&[&recovered], 0, NOW + 300_000), 0);
 
+        let quiet = History {
+            retrying_since: None,
+            pending: 0,
+            first_dead_letter_at: Some(NOW - 240_000),
+            earlier_dead_letter_at: Some(NOW - 1_000),
+            ..failing()
+        };
+        assert_eq!(count_down(&[&quiet], 0, NOW + 300_000), 1);
+        let repaired = History {
+            delivered_at: NOW,
+            ..quiet
+        };
+        assert_eq!(count_down(&[&repaired], 0, NOW + 300_000), 0);
+
         let untried = History {
             retrying_since: None,
+            first_dead_letter_at: Some(NOW - 1_000),
             earlier_dead_letter_at: Some(NOW - 1_000),
             ..failing()
         };

@@ -144,10 +144,19 @@ fn level_of(lane: &Lane) -> Level {
     }
 }
 
+/// An outage can look like throttling, so the operator needs the error too.
+fn throttle_advice(name: &str, error: Option<&LastError>) -> String {
+    match error {
+        Some(error) => format!("{} {THROTTLE_ADVICE}", cause(name, error)),
+        None => THROTTLE_ADVICE.to_owned(),
+    }
+}
+
 fn throttled_tenants(lanes: &[&Lane]) -> Option<Problem> {
     let age = lanes.iter().map(|lane| lane.oldest_due_ms).max()?;
     let level = Level::warning_if(age > LAGGING_AFTER_MS);
-    let problem = Problem::new(Kind::SinkThrottled, level, "", THROTTLE_ADVICE);
+    let advice = throttle_advice(&lanes[0].tenant_id, lanes[0].last_error.as_ref());
+    let problem = Problem::new(Kind::SinkThrottled, level, "", advice);
     Some(of_tenants(lanes, problem))
 }
 
@@ -292,6 +301,7 @@ fn of_group(
     let name = argument(&first.name);
     let command = match kind {
         Kind::BlockedKeys => "dispatcher blocked".to_owned(),
+        Kind::SinkDown if group.waiting == 0 => "dispatcher dead-letters".to_owned(),
         Kind::SinkDown | Kind::SinkPaused => format!("dispatcher resume {name}"),
         _ if is_in_backoff => format!("dispatcher resume {name}"),
         _ => format!("dispatcher hooks --state waiting --sink {name}"),
@@ -324,7 +334,7 @@ fn backlog(group: &SinkGroup) -> String {
 fn sink_advice(first: &SinkStatus, is_in_backoff: bool) -> String {
     match (first.state, &first.last_error) {
         (SinkHealth::Paused, _) => "Hooks stay pending until the sink is resumed.".to_owned(),
-        (SinkHealth::Throttled, _) => THROTTLE_ADVICE.to_owned(),
+        (SinkHealth::Throttled, error) => throttle_advice(&first.name, error.as_ref()),
         (_, error) if is_in_backoff => backoff_advice(&first.name, error.as_ref()),
         (_, Some(error)) => cause(&first.name, error),
         (_, None) => "Check the destination.".to_owned(),

@@ -114,6 +114,8 @@ pub(crate) struct History {
     pub(crate) retrying_since: Option<i64>,
     /// The time of its last dead letter that is between [`DOWN_AFTER_MS`] and an hour old.
     pub(crate) earlier_dead_letter_at: Option<i64>,
+    /// The time of the first such dead letter.
+    pub(crate) first_dead_letter_at: Option<i64>,
     /// The number of its later dead letters.
     pub(crate) recent_dead_letters: i64,
     /// The number of its pending deliveries, counted up to two.

@@ -121,6 +121,7 @@ async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     let (acme, globex) = (&lanes["acme"], &lanes["globex"]);
     assert_eq!([acme.pending, acme.recent_dead_letters], [1, 2]);
     assert!(acme.earlier_dead_letter_at.is_some());
+    assert_eq!(acme.first_dead_letter_at, acme.earlier_dead_letter_at);
     assert_eq!(acme.delivered_at, 0);
     assert_eq!([globex.pending, globex.recent_dead_letters], [2, 0]);
     assert_eq!(globex.retrying_since, Some(1));

@@ -134,6 +134,7 @@ fn last_dead_letters(limit: usize) -> String {
              WHERE state = {Dead} AND due > $1 AND due <= $2 ORDER BY due DESC LIMIT {limit}),
          ranked AS (
              SELECT sink, tenant, hook, due AS first_at, count(*) OVER (PARTITION BY sink, tenant) AS dead,
+                 min(due) OVER (PARTITION BY sink, tenant) AS first_dead_at,
                  row_number() OVER (PARTITION BY sink, tenant ORDER BY due DESC) AS place
              FROM latest WHERE attempts > 0 AND code <> '{BY_OPERATOR}'),
          r AS MATERIALIZED (SELECT * FROM ranked WHERE place = 1)"
@@ -194,7 +195,9 @@ async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize
         add_history(db, retries, row)?.recent_dead_letters += row.get::<i64>("dead")?;
     }
     for row in db.read(earlier).await?.iter().filter(is_current) {
-        let at = &mut add_history(db, retries, row)?.earlier_dead_letter_at;
+        let history = add_history(db, retries, row)?;
+        history.first_dead_letter_at = row.get("first_dead_at")?;
+        let at = &mut history.earlier_dead_letter_at;
         *at = (*at).max(row.get("first_at")?);
     }
     Ok(())

@@ -25,6 +25,8 @@ async fn a_source_without_sinks_needs_those_of_its_tenant() {
         "sinks again: `acme.billing`",
     );
     host.send("acme/billing", "1").await;
+    let edit = json!({"on_verify_failure": "quarantine"});
+    host.call(Method::PUT, BILLING, edit, 200).await;
 
     let alarm = async || {
         let status = host.get("/v1/status").await;

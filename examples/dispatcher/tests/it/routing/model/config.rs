@@ -58,7 +58,9 @@ impl Config {
 
     pub(super) fn rejects_source(&self, tenant: Tenant, entries: &[Entry]) -> bool {
         self.has_unknown_reference(entries)
-            || entries.is_empty() && self.own_sinks(tenant).is_none()
+            || entries.is_empty()
+                && self.own_sinks(tenant).is_none()
+                && !self.follows_tenant(tenant, API_SOURCE)
     }
 
     fn follows_tenant(&self, tenant: Tenant, source: Name) -> bool {
