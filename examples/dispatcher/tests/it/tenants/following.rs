@@ -41,7 +41,7 @@ async fn a_source_without_sinks_needs_those_of_its_tenant() {
     );
     has(&problem.to_string(), "no longer has sinks");
     until("the removed sink is shown as broken", async || {
-        let status = host.get("/v1/status").await;
+        let status = host.get("/v1/sinks").await;
         let mut sinks = status["sinks"].as_array().unwrap().iter();
         sinks.any(|it| it["name"] == "acme:out" && it["state"] == "broken")
     })
