@@ -160,14 +160,13 @@ impl<Trial> Results<Trial> {
         table.print(caption);
     }
 
-    /// Returns a system's median, and the median of its ratios to the SDK in the same round.
+    /// Returns a system's median, and its ratio to that of the SDK.
     fn cell(&self, row: &Row<Trial>, column: usize, figure: fn(&Trial) -> f64) -> Option<String> {
-        let figures = |column: usize| row.trials[column].iter().map(figure);
+        let median_of = |column: usize| median(row.trials[column].iter().map(figure));
         let reference = self.sdk_column.filter(|&sdk| sdk != column);
-        let ratio = reference.and_then(|reference| {
-            let pairs = figures(column).zip(figures(reference));
-            median(pairs.map(|(own, sdk)| own / sdk))
-        });
-        Some(number_and_ratio(median(figures(column))?, ratio))
+        Some(number_and_ratio(
+            median_of(column)?,
+            reference.and_then(median_of),
+        ))
     }
 }

@@ -41,13 +41,12 @@ impl Series {
         self.runs.get(&kind).map_or(&[], Vec::as_slice)
     }
 
-    /// A client's median, and the median of its ratios to the batching SDK in the same round.
+    /// A client's median, and its ratio to that of the batching SDK.
     fn cell(&self, kind: Kind, figure: fn(&Measured) -> f64) -> Option<String> {
         let reference = kind.reference();
-        let pairs = self.runs(kind).iter().zip(self.runs(reference));
-        let ratio = median(pairs.map(|(one, other)| figure(one) / figure(other)));
-        let value = median(self.runs(kind).iter().map(figure))?;
-        Some(number_and_ratio(value, ratio.filter(|_| kind != reference)))
+        let median_of = |kind| median(self.runs(kind).iter().map(figure));
+        let of_sdk = median_of(reference).filter(|_| kind != reference);
+        Some(number_and_ratio(median_of(kind)?, of_sdk))
     }
 }
 
@@ -90,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_compares_runs_of_one_round() {
+    fn a_ratio_is_the_quotient_of_the_medians() {
         let run = |cpu_us: u64| Measured {
             messages: 1,
             cpu_ns: cpu_us * 1_000,
@@ -102,6 +101,6 @@ mod tests {
             series.add(Kind::SdkBatched, run(other));
         }
         let cell = series.cell(Kind::SinkBatched, Measured::cpu_us);
-        assert_eq!(cell.unwrap(), "10.0 (0.50 ×)");
+        assert_eq!(cell.unwrap(), "10.0 (0.10 ×)");
     }
 }

@@ -70,10 +70,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 
     println!("{}; medians of {} rounds.", Machine::this(), options.rounds);
     let mut table = Table::new(&["Program"], ["CPU per hook, µs", "÷ the SDK"]);
+    let of_sdk = median(programs[0].cpu_us.iter().copied());
     for Program { title, cpu_us, .. } in &programs {
-        let ratios = cpu_us.iter().zip(&programs[0].cpu_us);
-        let ratio = median(ratios.map(|(own, sdk)| own / sdk));
         let cpu = median(cpu_us.iter().copied());
+        let ratio = cpu.zip(of_sdk).map(|(own, sdk)| own / sdk);
         table.add(
             &[title],
             [cpu.map(number), ratio.map(|it| format!("{it:.2} ×"))],

@@ -72,10 +72,10 @@ pub(crate) fn number(value: f64) -> String {
     }
 }
 
-/// Formats a figure, followed by a ratio if there is one.
-pub(crate) fn number_and_ratio(value: f64, ratio: Option<f64>) -> String {
-    match ratio {
-        Some(ratio) => format!("{} ({ratio:.2} ×)", number(value)),
+/// Formats a figure, followed by its ratio to the reference if there is one.
+pub(crate) fn number_and_ratio(value: f64, reference: Option<f64>) -> String {
+    match reference {
+        Some(reference) => format!("{} ({:.2} ×)", number(value), value / reference),
         None => number(value),
     }
 }

@@ -242,7 +242,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 fn conditions(options: &Options, setups: &[Setup]) -> Result<String, Failure> {
     let mut text = format!(
         "{}. `--rounds {} --seconds {} --connections {} --tenants {} --hooks {}`.\n\
-         Figures are medians. Ratios and their ranges compare trials of the same round.",
+         Figures are medians, and ratios are their quotients. A range shows the ratios of single rounds.",
         Machine::this(),
         options.rounds,
         options.seconds,

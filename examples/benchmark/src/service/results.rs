@@ -83,8 +83,8 @@ impl Results {
         for &system in System::value_variants() {
             let cell = |case| {
                 let setup = Setup::current(case, system);
-                let ratio = median(self.ratios(setup, Setup::current(Case::Sqs, system)));
-                Some(number_and_ratio(self.median(setup, RATE)?, ratio))
+                let reference = self.median(Setup::current(Case::Sqs, system), RATE);
+                Some(number_and_ratio(self.median(setup, RATE)?, reference))
             };
             table.add(&[system.title()], VARIATIONS.map(cell));
         }
@@ -130,10 +130,10 @@ impl Results {
 
     fn ratio_and_range(&self, setup: Setup, reference: Setup) -> Option<String> {
         let ratios = self.ratios(setup, reference);
-        let median = median(ratios.iter().copied())?;
+        let ratio = self.median(setup, RATE)? / self.median(reference, RATE)?;
         Some(match *ratios {
-            [low, .., high] => format!("{median:.2} × ({low:.2}–{high:.2})"),
-            _ => format!("{median:.2} ×"),
+            [low, .., high] => format!("{ratio:.2} × ({low:.2}–{high:.2})"),
+            _ => format!("{ratio:.2} ×"),
         })
     }
 }
@@ -143,10 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_pair_the_samples_of_one_round() {
+    fn a_ratio_compares_the_medians_and_its_range_single_rounds() {
         let mut results = Results::default();
         for (round, system, rate) in [
-            (1, System::Sqlite, 900.0),
+            (1, System::Sqlite, 200.0),
             (2, System::Bento, 100.0),
             (2, System::Sqlite, 50.0),
             (3, System::Bento, 400.0),
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(
             results.comparison().to_string(),
             "| System | Relative to | HTTP, 0 ms |\n|---|---|---:|\n\
-             | Dispatcher, SQLite | Bento, no buffer | 0.75 × (0.50–1.00) |\n"
+             | Dispatcher, SQLite | Bento, no buffer | 0.80 × (0.50–1.00) |\n"
         );
     }
 }
