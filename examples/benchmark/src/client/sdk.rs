@@ -78,7 +78,7 @@ pub(crate) async fn send_batch(
     client: &Client,
     queue_url: &str,
     hooks: &[Envelope],
-    as_entry: fn(&Envelope, &DeliveryContext) -> Result<Entry, Failure>,
+    mut as_entry: impl FnMut(&Envelope, &DeliveryContext) -> Result<Entry, Failure>,
 ) -> Result<(), Failure> {
     let ctx = context();
     let mut request = client.send_message_batch().queue_url(queue_url);

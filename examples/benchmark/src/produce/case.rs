@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
+use crate::client::queue_url;
 use crate::compare::Choice;
 use crate::workload::HOOK_BYTES;
 
@@ -26,6 +27,14 @@ pub(crate) enum Case {
     BulkError,
     /// 100 ms, 5,000 callers, which exceeds a sender's default limit
     Distant,
+    /// 20 ms, 1,000 callers, and a FIFO queue with 20 groups
+    Fifo,
+    /// The same, and the first request gets a 500
+    FifoError,
+    /// As `fifo`, with 100 groups
+    FifoManyGroups,
+    /// As `fifo`, with one group
+    FifoOneGroup,
     /// No latency, 320 callers, bodies of 256 B
     FullSpeedSmall,
     /// The same, with bodies of 1 KiB
@@ -41,6 +50,8 @@ pub(super) struct Workload {
     pub(super) messages: usize,
     /// The size to which payloads are truncated.
     pub(super) max_bytes: Option<usize>,
+    /// The number of message groups, if the queue is a FIFO queue.
+    pub(super) groups: Option<usize>,
     pub(super) sdk_batches: bool,
     pub(super) first_request_fails: bool,
 }
@@ -56,6 +67,10 @@ impl Case {
             Self::Bulk => Workload::new(20, 1_000, 100_000),
             Self::BulkError => Workload::new(20, 1_000, 100_000).with_error(),
             Self::Distant => Workload::new(100, 5_000, 100_000).with_max_bytes(Some(256)),
+            Self::Fifo => Workload::new(20, 1_000, 20_000).with_groups(20),
+            Self::FifoError => Self::Fifo.workload().with_error(),
+            Self::FifoManyGroups => Workload::new(20, 1_000, 50_000).with_groups(100),
+            Self::FifoOneGroup => Workload::new(20, 1_000, 1_000).with_groups(1),
             Self::FullSpeedSmall => Workload::new(0, 320, 100_000).with_max_bytes(Some(256)),
             Self::FullSpeed => Workload::new(0, 320, 60_000),
             Self::FullSpeedLarge => Workload::new(0, 320, 15_000).with_max_bytes(None),
@@ -77,6 +92,9 @@ impl Choice for Case {
             workload.callers
         );
 
+        if let Some(groups) = workload.groups {
+            title.push_str(&format!(", FIFO groups: {groups}"));
+        }
         if !workload.sdk_batches {
             title.push_str(", SDK without batches");
         }
@@ -94,9 +112,19 @@ impl Workload {
             callers,
             messages,
             max_bytes: Some(HOOK_BYTES),
+            groups: None,
             sdk_batches: true,
             first_request_fails: false,
         }
+    }
+
+    pub(super) fn queue_url(self, endpoint: &str) -> String {
+        queue_url(endpoint) + self.groups.map_or("", |_| ".fifo")
+    }
+
+    fn with_groups(mut self, groups: usize) -> Self {
+        self.groups = Some(groups);
+        self
     }
 
     fn with_max_bytes(self, max_bytes: Option<usize>) -> Self {

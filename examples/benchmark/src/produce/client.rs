@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::case::{Case, Workload};
-use super::producer::Producer;
+use super::producer::{Batch, Producer};
 use crate::Failure;
+use crate::client::endpoint;
 use crate::client::sender::{application_sink, as_outgoing, sender};
-use crate::client::{endpoint, queue_url};
 use crate::compare::Choice;
 use crate::latency;
 use crate::meter::process_cpu;
@@ -27,7 +27,7 @@ pub(crate) enum Client {
     Sender,
     /// The same with `SqsSink::plain`, which adds no attributes
     Plain,
-    /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers
+    /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers or each FIFO group
     Sdk,
 }
 
@@ -68,9 +68,14 @@ impl Producer for Sender {
         1
     }
 
-    async fn produce(&self, hooks: &[Envelope]) -> Result<(), Failure> {
-        for hook in hooks {
-            let message = as_outgoing(hook)?;
+    async fn produce(&self, batch: Batch<'_>) -> Result<(), Failure> {
+        for (number, hook) in (batch.first..).zip(batch.hooks) {
+            let mut message = as_outgoing(hook)?;
+            if let Some(group) = batch.group {
+                message = message
+                    .group(group.to_string())
+                    .deduplication_id(number.to_string());
+            }
             self.send(message).await?;
         }
         Ok(())
@@ -81,13 +86,14 @@ impl Producer for Sender {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let endpoint = endpoint(options.addr, false);
     let workload = options.case.workload();
+    let queue_url = workload.queue_url(&endpoint);
 
     // As under `#[tokio::main]`.
     let timing = tokio::runtime::Runtime::new()?.block_on(async {
         match options.client {
-            Client::Sender => measure(sender(&queue_url(&endpoint))?, workload).await,
+            Client::Sender => measure(sender(&queue_url)?, workload).await,
             Client::Plain => {
-                let sink = application_sink(&queue_url(&endpoint))?.plain();
+                let sink = application_sink(&queue_url)?.plain();
                 measure(Sender::new(sink), workload).await
             }
             #[cfg(feature = "peers")]
@@ -102,12 +108,17 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 async fn measure(producer: impl Producer, workload: Workload) -> Result<Timing, Failure> {
-    let tasks = workload.callers.div_ceil(producer.batch_size());
+    let tasks = match workload.groups {
+        // A program that fills its own batches keeps a group's order by sending them in turn.
+        Some(groups) if producer.batch_size() > 1 => groups,
+        _ => workload.callers.div_ceil(producer.batch_size()),
+    };
+    let groups = (0..tasks).map(|task| workload.groups.map(|groups| task % groups));
     let job = Arc::new(Job::new(producer, workload)?);
 
     let cpu_before = process_cpu();
     let began = Instant::now();
-    let callers: JoinSet<_> = (0..tasks).map(|_| Arc::clone(&job).call()).collect();
+    let callers: JoinSet<_> = groups.map(|group| Arc::clone(&job).call(group)).collect();
     let outcomes = callers.join_all().await;
     let elapsed = began.elapsed();
     let cpu = process_cpu() - cpu_before;
@@ -149,19 +160,23 @@ impl<P: Producer> Job<P> {
         })
     }
 
-    fn take(&self) -> Option<&[Envelope]> {
+    fn take(&self, group: Option<usize>) -> Option<Batch<'_>> {
         let batch_size = self.producer.batch_size();
         let first = self.next.fetch_add(batch_size, Ordering::Relaxed);
         let count = self.messages.saturating_sub(first).min(batch_size);
-        (count > 0).then(|| &self.hooks[first % self.payloads..][..count])
+        (count > 0).then(|| Batch {
+            hooks: &self.hooks[first % self.payloads..][..count],
+            first,
+            group,
+        })
     }
 
     /// Sends until no message is left, and returns the duration of each send.
-    async fn call(self: Arc<Self>) -> Result<Vec<Duration>, Failure> {
+    async fn call(self: Arc<Self>, group: Option<usize>) -> Result<Vec<Duration>, Failure> {
         let mut waits = Vec::new();
-        while let Some(hooks) = self.take() {
+        while let Some(batch) = self.take(group) {
             let began = Instant::now();
-            self.producer.produce(hooks).await?;
+            self.producer.produce(batch).await?;
             waits.push(began.elapsed());
         }
         Ok(waits)

@@ -2,12 +2,10 @@
 
 use aws_sdk_sqs::Client;
 use aws_sdk_sqs::config::retry::RetryConfig;
-use dispatch_api::Envelope;
 
 use super::case::Workload;
-use super::producer::Producer;
+use super::producer::{Batch, Producer};
 use crate::Failure;
-use crate::client::queue_url;
 use crate::client::sdk::{MAX_BATCH, as_payload, config, send_batch, send_payload};
 
 pub(super) struct Sdk {
@@ -24,7 +22,7 @@ impl Sdk {
 
         Self {
             client: Client::from_conf(config),
-            queue_url: queue_url(endpoint),
+            queue_url: workload.queue_url(endpoint),
             batch_size: if workload.sdk_batches { MAX_BATCH } else { 1 },
         }
     }
@@ -35,10 +33,18 @@ impl Producer for Sdk {
         self.batch_size
     }
 
-    async fn produce(&self, hooks: &[Envelope]) -> Result<(), Failure> {
-        match hooks {
-            [hook] => send_payload(&self.client, &self.queue_url, hook).await,
-            _ => send_batch(&self.client, &self.queue_url, hooks, as_payload).await,
+    async fn produce(&self, batch: Batch<'_>) -> Result<(), Failure> {
+        if let ([hook], None) = (batch.hooks, batch.group) {
+            return send_payload(&self.client, &self.queue_url, hook).await;
         }
+
+        let mut numbers = batch.first..;
+        send_batch(&self.client, &self.queue_url, batch.hooks, |hook, ctx| {
+            let id = batch.group.and(numbers.next());
+            Ok(as_payload(hook, ctx)?
+                .set_message_group_id(batch.group.map(|group| group.to_string()))
+                .set_message_deduplication_id(id.map(|id| id.to_string())))
+        })
+        .await
     }
 }
