@@ -65,11 +65,14 @@ impl Endpoints {
 
     /// Waits for these further notifications, and requires that there are no others.
     async fn expect(&self, count: usize, event_type: &str, kind: &str) -> Vec<Value> {
-        // A slow machine finds the failing tenants so gradually that the problem spreads.
-        let is_news = |it: &Value| {
-            it["kind"] != "sink_down"
-                || it["event_type"] != "problem.opened"
-                || it["id"] == it["problem_id"]
+        let is_news = |it: &Value| match it["kind"].as_str() {
+            // A slow machine finds the failing tenants so gradually that the problem spreads.
+            Some("sink_down") => {
+                it["event_type"] != "problem.opened" || it["id"] == it["problem_id"]
+            }
+            // There, some tenants also stay down for longer than `after` while `app` recovers.
+            Some("tenants_failing") => it["sink"] != "app",
+            _ => true,
         };
         let found = || {
             self.received
@@ -139,9 +142,11 @@ store.url = "{store}"
 dispatch.retry = {{ base_ms = 100, max_ms = 500, max_attempts = 10000 }}
 sources.github = {{ trust_url_tenant = true, sinks = ["app"] }}
 sources.shop = {{ trust_url_tenant = true, sinks = ["orders"] }}
+sources.bank = {{ trust_url_tenant = true, sinks = ["payments"] }}
 sources.rare.sinks = ["app"]
 sinks.app = {{ kind = "http", url = "{url}/app", allow_private = true }}
 sinks.orders = {{ kind = "http", url = "{url}/down", allow_private = true }}
+sinks.payments = {{ kind = "http", url = "{url}/down", allow_private = true }}
 "#
     );
     let workplace = Workplace::new(&config);
@@ -216,9 +221,9 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
         assert!(!status.contains("Store maintenance"), "{status}");
     }
 
-    // One outage does not hide the next.
-    endpoints.is_up.store(false, Ordering::SeqCst);
-    for (source, sink) in [("shop", "orders"), ("github", "app")] {
+    // One outage does not hide the next. These sinks have never delivered. At `app`, the outage would
+    // count as one of tenants until the last tenant with a recent success had failed too.
+    for (source, sink) in [("shop", "orders"), ("bank", "payments")] {
         post_hooks(&nodes, source, sink).await;
         let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
         assert_eq!(opened[0]["sink"], sink);
