@@ -97,8 +97,8 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// stays inline as long as the message fits. `None`, the default, means that every body is
     /// inline.
     ///
-    /// With a claim check, a smaller body also becomes a claim if the sink rejects its message as
-    /// too large.
+    /// With a claim check, a smaller body is also replaced by a claim-check reference if the sink
+    /// rejects its message as too large.
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
         None
     }
@@ -405,6 +405,7 @@ impl Guarantees {
         let Some(additions) = &ctx.additions else {
             return Ok(());
         };
+
         let unsupported = if !additions.attributes.is_empty() && !self.supports_attributes {
             "attributes: its plugin does not declare them"
         } else if additions.delay.is_some() && !self.supports_delay {
@@ -416,6 +417,7 @@ impl Guarantees {
         } else {
             return additions.validate(self.supports_reserved_attributes);
         };
+
         let text = format!("this sink does not support {unsupported}");
         Err(SinkError::permanent("Unsupported", text))
     }

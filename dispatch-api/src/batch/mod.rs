@@ -111,11 +111,15 @@ impl<S: BatchSender> Batcher<S> {
                 },
             },
         };
+
         let ticket = self.admit(arrival)?.map_err(full)?;
         let mut pending = CancelOnDrop {
             shared: &self.shared,
             ticket: Some(ticket),
         };
+
+        // A direct entry's timeout restarts whenever a request of its ordering key succeeds, so
+        // compute it again each time the timer fires.
         let answered = loop {
             let stall =
                 direct_timeout.and_then(|timeout| pending.last_progress()?.checked_add(timeout));
@@ -124,6 +128,7 @@ impl<S: BatchSender> Batcher<S> {
                     "the timeout elapsed while no earlier message of its ordering key was stored";
                 return Err(SinkError::transient(Outcome::NotStored, "Timeout", text));
             }
+
             let Some(until) = deadline.into_iter().chain(stall).min() else {
                 break Some((&mut answer).await);
             };
@@ -132,6 +137,7 @@ impl<S: BatchSender> Batcher<S> {
                 break answered;
             }
         };
+
         match answered {
             Some(answer) => {
                 pending.ticket = None;
@@ -162,10 +168,12 @@ impl<S: BatchSender> Batcher<S> {
         if state.is_closed || self.shared.sender.is_withdrawn(&arrival.entry.entry) {
             return Err(closed());
         }
+
         let ticket = match state.queue.admit(arrival, now()) {
             Ok(ticket) => ticket,
             Err(full) => return Ok(Err(full)),
         };
+
         if let Some(worker) = state.worker(runtime) {
             // Wake the worker to report the load, so that the gauges follow a queue that only
             // grows.
@@ -182,6 +190,7 @@ impl<S: BatchSender> Batcher<S> {
                 turns: AtomicU64::new(0),
                 is_idle: AtomicBool::new(false),
             });
+
             // The new worker may send entries that were submitted on other runtimes. Wake the
             // workers of those runtimes, so that they start to check that the new worker keeps
             // running.
@@ -190,6 +199,7 @@ impl<S: BatchSender> Batcher<S> {
             drop(state);
             worker::start(Arc::clone(&self.shared), worker);
         }
+
         Ok(Ok(ticket))
     }
 
@@ -216,8 +226,10 @@ impl<S: BatchSender> Batcher<S> {
             state.queue.flush();
             state.queue.unanswered().entries
         });
+
         let all_answered = async {
             loop {
+                // Register before the check, so that a notification right after it is not lost.
                 let mut idle = std::pin::pin!(self.shared.finished.notified());
                 idle.as_mut().enable();
                 if self.shared.state().queue.unanswered().entries == 0 {
@@ -229,6 +241,7 @@ impl<S: BatchSender> Batcher<S> {
         if timeout_at(deadline, all_answered).await.is_ok() {
             return DrainReport::new(before as u64, 0);
         }
+
         let unanswered = self.load().0;
         self.reject_queued(|_| true);
         DrainReport::new(before.saturating_sub(unanswered) as u64, unanswered as u64)

@@ -204,6 +204,7 @@ impl<T> Queue<T> {
             is_direct,
             entry,
         } = arrival;
+
         let of_tenant = self.unanswered_by_tenant.get(&tenant).copied().unwrap_or(0);
         if self.unanswered.entries > 0 && !is_direct {
             let settings = &self.settings;
@@ -221,6 +222,7 @@ impl<T> Queue<T> {
                 return Err(QueueFull::Bytes);
             }
         }
+
         self.unanswered.entries += 1;
         self.unanswered.bytes += bytes;
         self.unanswered_by_tenant
@@ -239,6 +241,7 @@ impl<T> Queue<T> {
             locked: false,
             succeeded_at: None,
         });
+
         if is_direct && lane.waiting.back().is_some_and(|last| !last.is_direct) {
             // A direct entry must not wait for the linger time of the entries before it.
             self.flush_below = number;
@@ -252,6 +255,7 @@ impl<T> Queue<T> {
             is_direct,
             entry,
         });
+
         let (is_head, locked) = (lane.waiting.len() == 1, lane.locked);
         if !locked {
             self.ready.entries += 1;
@@ -260,6 +264,7 @@ impl<T> Queue<T> {
                 self.list(&key);
             }
         }
+
         Ok(Ticket { lane: key, number })
     }
 
@@ -298,10 +303,13 @@ impl<T> Queue<T> {
             .waiting
             .binary_search_by_key(&ticket.number, |waiting| waiting.number)
             .ok()?;
+
+        // A lane is listed by its head, so it must be listed again if the head is removed.
         let locked = lane.locked;
         if index == 0 && !locked {
             self.unlist(&ticket.lane);
         }
+
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let waiting = lane.waiting.remove(index)?;
         lane.bytes -= waiting.bytes;
@@ -312,6 +320,7 @@ impl<T> Queue<T> {
                 self.list(&ticket.lane);
             }
         }
+
         self.forget_if_empty(&ticket.lane);
         self.settle(&waiting.tenant, waiting.bytes);
         self.prune_turns();
@@ -331,22 +340,27 @@ impl<T> Queue<T> {
 
     /// Returns a batch if one is due and may be sent, and otherwise how long to wait.
     ///
-    /// Each entry passes `filter` on its way into a batch. If `filter` keeps the entry, it must
-    /// give the entry its result, and the batch takes another one. A batch can thus be empty.
+    /// `filter` is called for each entry that is not direct, and returns the entry to add it to the
+    /// batch. If `filter` returns `None`, it must give the entry its result, and the batch takes
+    /// another entry instead. A batch can thus be empty.
     pub(super) fn next(&mut self, now: Instant, filter: impl Fn(T) -> Option<T>) -> Next<T> {
         if self.settings.adaptive_inflight != self.adaptive.is_some() {
             let is_adaptive = self.settings.adaptive_inflight;
             self.adaptive = is_adaptive.then(|| AdaptiveLimit::new(self.initial_limit(), now));
         }
+
+        // A direct request takes no request slot, so it is sent even at the limit.
         if let Some((_, key)) = self.direct_heads.pop_first() {
             return Next::Send(self.form_direct(key, now));
         }
+
         if self.requests >= self.limit() {
             return Next::Wait(None);
         }
         let Some((&number, key)) = self.heads.first_key_value() else {
             return Next::Wait(None);
         };
+
         let oldest = self.head(key).admitted_at;
         let due = oldest + self.settings.linger;
         let max_partial = self.settings.max_inflight_partial;
@@ -363,6 +377,7 @@ impl<T> Queue<T> {
         } else {
             return Next::Wait(Some(due));
         };
+
         Next::Send(self.form_batch(reason, now, filter))
     }
 
@@ -371,6 +386,7 @@ impl<T> Queue<T> {
         if !reserved.is_direct {
             self.free_slot(&reserved, feedback, now);
         }
+
         for key in reserved.lanes {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 lane.locked = false;
@@ -383,6 +399,7 @@ impl<T> Queue<T> {
                 self.forget_if_empty(&key);
             }
         }
+
         self.unanswered.bytes -= reserved.bytes;
         for tenant in reserved.tenants {
             self.settle(&tenant, 0);
@@ -400,14 +417,15 @@ impl<T> Queue<T> {
             if is_limit_reached {
                 adaptive.reached();
             }
+
             let sample = |departed| Sample {
                 departed,
                 in_flight: reserved.in_flight,
             };
             match feedback {
                 Feedback::Succeeded { departed } => adaptive.succeeded(sample(departed), now),
-                // Light traffic never raises the limit, so it must not fall to where one slow
-                // request blocks the rest.
+                // Light traffic never raises the limit, so the limit must not fall so low that one
+                // slow request blocks the others.
                 Feedback::Overloaded { departed } => {
                     adaptive.overloaded(sample(departed), INITIAL_LIMIT, now);
                 }
@@ -415,6 +433,7 @@ impl<T> Queue<T> {
                 Feedback::Nothing => {}
             }
         }
+
         self.requests -= 1;
     }
 
@@ -450,6 +469,7 @@ impl<T> Queue<T> {
                 });
             }
         }
+
         tickets.sort_unstable_by_key(|ticket| ticket.number);
         tickets
             .iter()
@@ -487,6 +507,7 @@ impl<T> Queue<T> {
         let (mut bytes, mut oldest) = (0, None::<Instant>);
         let mut reserved = Reserved::default();
         let mut unfinished = None;
+
         while entries.len() < self.settings.max_entries.get()
             && let Some((tenant, key)) = unfinished.take().or_else(|| self.next_turn())
         {
@@ -514,6 +535,7 @@ impl<T> Queue<T> {
             oldest = Some(oldest.map_or(waiting.admitted_at, |at| at.min(waiting.admitted_at)));
             entries.push(entry);
             reserved.tenants.push(waiting.tenant);
+
             if matches!(key, LaneKey::Ordered(_)) && self.has_head_of(&key, &tenant) {
                 unfinished = Some((Arc::clone(&tenant), key.clone()));
             }
@@ -525,10 +547,13 @@ impl<T> Queue<T> {
             }
             self.enqueue_turn(tenant);
         }
+
         reserved.bytes = bytes;
+        // Lock the lanes only now, so that the loop can take several entries from one lane.
         for key in &reserved.lanes {
             self.lock(key);
         }
+
         self.requests += 1;
         reserved.in_flight = self.requests;
         Batch {
@@ -611,6 +636,7 @@ impl<T> Queue<T> {
             .waiting
             .pop_front()
             .expect("a listed lane is not empty");
+
         lane.bytes -= waiting.bytes;
         self.ready.entries -= 1;
         self.ready.bytes -= waiting.bytes;
@@ -636,10 +662,12 @@ impl<T> Queue<T> {
         let Some(head) = lane.waiting.front() else {
             return;
         };
+
         if head.is_direct {
             self.direct_heads.insert(head.number, key.clone());
             return;
         }
+
         let (number, tenant) = (head.number, Arc::clone(&head.tenant));
         self.heads.insert(number, key.clone());
         self.tenants
@@ -653,10 +681,12 @@ impl<T> Queue<T> {
         let Some(head) = self.lanes.get(key).and_then(|lane| lane.waiting.front()) else {
             return;
         };
+
         if head.is_direct {
             self.direct_heads.remove(&head.number);
             return;
         }
+
         self.heads.remove(&head.number);
         if let Some(lanes) = self.tenants.get_mut(&head.tenant) {
             lanes.remove(&head.number);

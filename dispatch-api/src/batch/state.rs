@@ -75,8 +75,8 @@ impl Caller {
         let _ = self.reply.send(answer);
     }
 
-    /// Recalls the deliveries behind a failed one. The caller would learn of the error only after
-    /// the next batch has been formed.
+    /// If the delivery failed, recalls the deliveries that must not overtake its retry. The caller
+    /// would receive the error only after the next batch has been formed.
     pub(super) fn recall_if_failed(&self, answer: &Answer) {
         if let (Some(departure), Err(error)) = (&self.departure, answer) {
             departure.failed(error);
@@ -153,11 +153,13 @@ impl<E> State<E> {
             slot.caller.answer(Err(error));
             None
         };
+
         loop {
             let batch = match self.queue.next(now, filter) {
                 Next::Send(batch) => batch,
                 wait @ Next::Wait(_) => return wait,
             };
+
             match self.other_sender(&batch, runtime) {
                 Some(worker) => worker.wake.notify_one(),
                 None => return Next::Send(batch),

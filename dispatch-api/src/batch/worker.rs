@@ -59,15 +59,18 @@ impl<S: BatchSender> Task<S> {
         let mut in_flight = FuturesUnordered::new();
         let mut probe: Option<Probe> = None;
         let mut requests = 0;
+
         loop {
             worker.turns.fetch_add(1, Relaxed);
             if worker.is_idle.swap(false, Relaxed) {
                 in_flight.clear();
                 shared.update(|state| state.abandon_requests(worker.runtime, now()));
             }
+
             if let Some(probe) = probe.take_if(|probe| probe.deadline <= now()) {
                 self.evict_idle(probe);
             }
+
             let linger = loop {
                 let next = shared.state().next_for(worker.runtime, now());
                 match next {
@@ -79,6 +82,7 @@ impl<S: BatchSender> Task<S> {
                     Next::Wait(until) => break until,
                 }
             };
+
             {
                 let state = shared.state();
                 if state.is_closed
@@ -90,6 +94,7 @@ impl<S: BatchSender> Task<S> {
                 }
                 probe = probe.or_else(|| self.probe(&state));
             }
+
             let due = async {
                 let probe = probe.as_ref().map(|probe| probe.deadline);
                 match linger.into_iter().chain(probe).min() {
@@ -97,6 +102,7 @@ impl<S: BatchSender> Task<S> {
                     None => pending().await,
                 }
             };
+
             // If a peer has marked this worker as idle, the peer has also abandoned this worker's
             // requests. Do not poll them, or they could be sent after the requests that have
             // replaced them.
@@ -104,6 +110,7 @@ impl<S: BatchSender> Task<S> {
                 true => Poll::Pending,
                 false => in_flight.poll_next_unpin(cx),
             });
+
             tokio::select! {
                 biased;
                 Some(response) = response => {
@@ -124,6 +131,7 @@ impl<S: BatchSender> Task<S> {
             bytes: batch.bytes,
             waited: departed - batch.oldest,
         };
+
         let mut entries = Vec::with_capacity(batch.entries.len());
         let mut callers = Vec::with_capacity(batch.entries.len());
         for Slot { entry, caller } in batch.entries {
@@ -135,12 +143,14 @@ impl<S: BatchSender> Task<S> {
                 caller.answer(Err(recalled()));
             }
         }
+
         self.shared.state().requests.push(Request {
             runtime: self.worker.runtime,
             number,
             callers,
             reserved: batch.reserved,
         });
+
         // Later requests share the sender and see the effects of a panic in any case, so unwind
         // safety would protect nothing.
         let sending = AssertUnwindSafe(async move {
@@ -170,12 +180,16 @@ impl<S: BatchSender> Task<S> {
         else {
             return;
         };
+
         let (mut answers, otherwise): (_, fn() -> SinkError) = match response.answers {
             Some(answers) => (answers, missing),
             None => (Vec::new(), panicked),
         };
         let feedback = feedback(&answers, response.departed);
         answers.resize_with(request.callers.len(), || Err(otherwise()));
+
+        // Recall before the lanes are unlocked, or a peer could send the entries that are queued
+        // behind a failed one.
         for (caller, answer) in request.callers.iter().zip(&answers) {
             caller.recall_if_failed(answer);
         }
@@ -190,8 +204,9 @@ impl<S: BatchSender> Task<S> {
         state.peers(runtime).for_each(|peer| peer.wake.notify_one());
         self.shared.notify_if_finished(&state);
 
-        // The callers come last, so that their next entries find room and a free lock. Only a drain
-        // needs the lock to be kept, because it must not end before they have their results.
+        // Send the results last, so that the callers' next entries find room in the queue and a
+        // free lock. Hold the lock only during a drain, which must not end before the callers have
+        // their results.
         let _locked = state.is_closed.then_some(state);
         for (caller, answer) in request.callers.into_iter().zip(answers) {
             caller.answer(answer);
@@ -202,6 +217,7 @@ impl<S: BatchSender> Task<S> {
         if state.workers.len() == 1 || state.queue.unanswered().entries == 0 {
             return None;
         }
+
         let peers = state.peers(self.worker.runtime).map(|peer| {
             let turns = peer.turns.load(Relaxed);
             peer.wake.notify_one();
@@ -248,11 +264,13 @@ impl<S: BatchSender> Drop for Task<S> {
         let unsent = self.shared.update(|state| {
             state.abandon_requests(runtime, now());
             state.workers.retain(|it| it.runtime != runtime);
+
             let has_no_worker = |slot: &Slot<S::Entry>| {
                 let mut workers = state.workers.iter();
                 workers.all(|it| it.runtime != slot.caller.runtime)
             };
             let mut unsent = state.queue.take_waiting(has_no_worker);
+
             let is_orphaned = |batch: &mut Batch<_>| batch.entries.iter().all(has_no_worker);
             for batch in state.formed.extract_if(.., is_orphaned) {
                 let reserved = batch.reserved;
@@ -261,6 +279,7 @@ impl<S: BatchSender> Drop for Task<S> {
             }
             unsent
         });
+
         for slot in unsent {
             slot.caller.answer(Err(SinkError::transient(
                 Outcome::NotStored,
@@ -277,6 +296,7 @@ fn feedback(answers: &[Answer], departed: Instant) -> Feedback {
         ErrorClass::Transient => error.code() == "Timeout",
         _ => false,
     };
+
     let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
     if answers.iter().any(Result::is_ok) {
         Feedback::Succeeded { departed }

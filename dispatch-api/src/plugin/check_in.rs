@@ -84,6 +84,7 @@ impl CheckIn {
             // check `applies_to`. The outer call still holds the key's turn, so do not wait for it.
             return send(ctx.clone()).await;
         }
+
         let guarantees = sink.guarantees();
         let deadline = ctx.deadline_within(guarantees.timeout.unwrap_or(DEFAULT_TIMEOUT))?;
         let turn = (guarantees.ordering == Ordering::PerKey).then(|| {
@@ -93,6 +94,7 @@ impl CheckIn {
                 ctx.departure.clone(),
             )
         });
+
         // A sender's later deliveries must be recalled before the turn passes to them.
         let failed = |error: &SinkError| ctx.departure.iter().for_each(|it| it.failed(error));
 
@@ -110,11 +112,13 @@ impl CheckIn {
             .await
             .unwrap_or_else(|_| Err(timed_out()))
             .inspect_err(failed)?;
+
         let mut ctx = ctx.clone();
         ctx.is_checked_in = true;
         if let Some(claim) = claim {
             ctx = ctx.with_claim(claim);
         }
+
         let mut held = Some((turn, guard));
         let mut overflow = Overflow::new(sink, envelope, &ctx);
         let mut sending = pin!(send(ctx.clone()));
@@ -129,6 +133,7 @@ impl CheckIn {
         if !overflow.needs_claim(&result) {
             return result;
         }
+
         let claim = match ctx.claim() {
             Some(claim) => claim.clone(),
             None => timeout_at(deadline, self.store.check_in(envelope))
@@ -136,11 +141,13 @@ impl CheckIn {
                 .unwrap_or_else(|_| Err(timed_out()))
                 .inspect_err(failed)?,
         };
+
         // The turn expires at the deadline. After that, later deliveries of the key may have been
         // sent, so a resend would be out of order.
         if Instant::now() >= deadline {
             return Err(timed_out());
         }
+
         let ctx = ctx.with_required_claim(claim);
         holding_for_first_poll(held, sink.deliver(envelope, &ctx)).await
     }
@@ -208,8 +215,10 @@ impl Interceptor for CheckingIn {
         if !self.check_in.applies_to(ctx) {
             return inner.deliver(envelope, ctx).await;
         }
+
         let _running = self.in_flight.enter()?;
         let storing = self.storing.enter()?;
+
         let send = |ctx| async move { inner.deliver(envelope, &ctx).await };
         Box::pin(
             self.check_in
@@ -220,12 +229,15 @@ impl Interceptor for CheckingIn {
 
     async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
         let inner = async {
+            // A drained sink rejects deliveries, so first wait for those that still have to call
+            // it.
             self.storing
                 .drain_hurrying(deadline, || inner.flush())
                 .await;
             inner.drain(deadline).await
         };
         let (own, inner) = tokio::join!(self.in_flight.drain(deadline), inner);
+
         // Both reports count the deliveries that had reached the inner sink, so take the larger
         // count instead of the sum.
         DrainReport::new(

@@ -42,6 +42,7 @@ impl<'de> Deserialize<'de> for Concurrency {
             Value::String(text) => value::integer::<usize>(&text).ok(),
             other => other.as_u64().and_then(|limit| limit.try_into().ok()),
         };
+
         let limit = limit.filter(|limit| *limit <= MAX_CONCURRENCY);
         let expected = || D::Error::custom(format!("expected 1 to {MAX_CONCURRENCY}, or \"auto\""));
         limit

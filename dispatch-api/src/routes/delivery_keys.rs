@@ -80,10 +80,12 @@ impl DeliveryKeys {
                 }
             }
         }
+
         let mut delivery = DeliveryOptions::default();
         if extracted.is_empty() {
             return delivery;
         }
+
         for (key, example) in [
             (
                 "ordering_key",
@@ -99,6 +101,7 @@ impl DeliveryKeys {
                 problems.add(key, format!("expected a table such as {example}"));
             }
         }
+
         let raw: Self = read_options(&extracted.into(), problems);
         delivery.ordering_key = raw.ordering_key.and_then(|key| key.validate(problems));
         delivery.ordered = raw.ordered;
@@ -157,6 +160,7 @@ impl RawRateLimit {
                 "expected 0.001 to 1000000 (deliveries per second)",
             );
         }
+
         match self.scope {
             RateScope::Node => limit,
             RateScope::Cluster => limit.map(RateLimit::shared),

@@ -107,10 +107,12 @@ impl TenantRoutes {
                 Default::default()
             }
         };
+
         // Two sinks of a route can have the same name. If either of them failed, discard the
         // receipt under that name, so that the name does not count as delivered.
         receipts.retain(|name, _| !errors.contains_key(name));
         errors.retain(|_, error| error.class() == ErrorClass::Permanent);
+
         Ok(Attempt {
             hook: routed.annotate(hook.clone()),
             selection,
@@ -133,6 +135,7 @@ impl TenantRoutes {
             let routed = table.route(hook, &[])?;
             let is_selected = |sink: &NamedSink| routed.sinks.contains(&sink.name);
             let selection = self.take(hook.source_id(), hook.tenant_id(), is_selected);
+
             if Arc::ptr_eq(&table, &self.table.load()) {
                 // A suspended route selects `UNROUTED`, which has no sink, so it counts as no
                 // route.
@@ -173,7 +176,8 @@ impl Attempt {
         self.finish(join_all(deliveries).await)
     }
 
-    /// The watchdog needs Tokio's timers, but a simple sink also works without them.
+    /// Whether a sink of this attempt already needs Tokio's timers. Only then is the watchdog used,
+    /// because it needs timers too, and other sinks must work without them.
     fn uses_timers(&self) -> bool {
         let mut guarantees = self.selection.sinks.iter().map(|sink| sink.guarantees());
         Handle::try_current().is_ok()
@@ -192,6 +196,7 @@ impl Attempt {
         } = &self.selection;
         let is_final = |name| self.receipts.contains_key(name) || self.errors.contains_key(name);
         let remaining = sinks.iter().filter(|sink| !is_final(sink.name()));
+
         let with_context = |sink| {
             let mut ctx = ctx
                 .clone()
@@ -222,6 +227,7 @@ impl Attempt {
                 Err(error) => drop(errors.insert(name.to_owned(), error)),
             }
         }
+
         match errors.is_empty() {
             true => Ok(receipts),
             false => Err(DeliverError::Failed { receipts, errors }),
@@ -272,6 +278,7 @@ impl DeliverError {
         let Self::Failed { errors, .. } = self else {
             return ErrorClass::Config;
         };
+
         let rank = |class: &ErrorClass| match *class {
             ErrorClass::RetryAfter(delay) => (3, delay),
             ErrorClass::Transient => (2, Duration::ZERO),

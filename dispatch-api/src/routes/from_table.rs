@@ -45,6 +45,7 @@ impl NamedSink {
         let (kind, mut options) = split_kind(table, kinds).map_err(BuildError::Options)?;
         let unknown_plugin = OptionsSchema::default();
         let schema = registry.schema(&kind).unwrap_or(&unknown_plugin);
+
         let delivery = DeliveryKeys::extract(&mut options, schema, &mut problems);
         let filter = take_filter(&mut options, schema, &mut problems);
         let services = DeliveryKeys::services_for(&delivery, services);
@@ -59,9 +60,11 @@ impl NamedSink {
             }
             Err(error) => return Err(error),
         };
+
         for warning in problems.warnings() {
             tracing::warn!(sink = sink.name(), "{warning}");
         }
+
         sink.filter = filter;
         let sink = sink.with_options(delivery);
         problems.into_result(sink).map_err(BuildError::Options)
@@ -96,6 +99,7 @@ fn build(
             registry.build(&kind, &options, &services)?,
         ));
     };
+
     let key = registry.key(&kind, &options, &services)?;
     let identity = Identity::of_registry(&key, &services);
     let registry = registry.clone();
@@ -103,6 +107,7 @@ fn build(
         let options = schema.for_tenant(&options, tenant);
         registry.build(&kind, &options.map_err(BuildError::Options)?, &services)
     };
+
     let sample = build_sample("default", &build)?.sink;
     let build = keeping_sample(&sample, build);
     Ok(NamedSink::template(name, key, identity, build)

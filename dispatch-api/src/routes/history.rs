@@ -81,6 +81,7 @@ impl RouteHistory {
                 .map(ToString::to_string)
                 .collect(),
         });
+
         let sinks = next.iter().map(|sink| Member {
             name: sink.name().to_owned(),
             destination: match &sink.destination {
@@ -90,6 +91,7 @@ impl RouteHistory {
                     .and_then(|known| known.destination.clone()),
             },
         });
+
         Self {
             is_active: true,
             tenant: tenant.map(str::to_owned),
@@ -135,10 +137,12 @@ impl RouteHistory {
         if let Some(kept) = find(next, &member.name) {
             return vec![kept];
         }
+
         let mut joined: Vec<_> = next
             .iter()
             .filter(|sink| self.member(sink.name()).is_none())
             .collect();
+
         // Several sinks with one destination are paired in the order of the configuration.
         for left in self
             .sinks
@@ -152,6 +156,7 @@ impl RouteHistory {
                 }
             }
         }
+
         joined
     }
 

@@ -6,7 +6,7 @@ use crate::envelope::Envelope;
 use crate::field::{Field, FieldValue, Fields};
 use crate::plugin::{RateLimitedLog, shown};
 
-/// For the whole process, because any number of sources can have the same mistake.
+/// The limit applies to the whole process, because any number of sources can have the same mistake.
 const MAX_WARNINGS_PER_MINUTE: usize = 20;
 const MAX_PATH_CHARS: usize = 256;
 
@@ -33,7 +33,8 @@ pub(super) fn check(hook: &Envelope, fields: &Fields<'_>, field: &Field) {
     }
 }
 
-/// Each field of a source has its own turn, so that a busy source does not hide a quiet one.
+/// Whether to log a warning now. Each field of a source is logged at most once per minute, so that
+/// a busy source does not hide a quiet one.
 fn is_due(source: &str, path: &str) -> bool {
     static MINUTE: RateLimitedLog = RateLimitedLog::new();
     static LOGGED: Mutex<Vec<Warning>> = Mutex::new(Vec::new());

@@ -53,6 +53,7 @@ impl Lifetime {
     pub(super) fn renew(sink: &Arc<dyn Sink>) -> (Self, Use) {
         let parts = parts_of(sink);
         let mut known = lock();
+
         for address in parts.iter().map(|part| part.as_ptr().addr()) {
             if known
                 .get(&address)
@@ -61,6 +62,7 @@ impl Lifetime {
                 known.remove(&address);
             }
         }
+
         let lifetime = Self::of_parts(parts, &mut known);
         (lifetime.clone(), lifetime.count_use())
     }
@@ -72,6 +74,7 @@ impl Lifetime {
                 known.retain(|_, state| state.part.strong_count() > 0);
                 known.reserve(known.len());
             }
+
             let state = known.entry(part.as_ptr().addr()).or_insert_with(|| {
                 Arc::new(State {
                     part,
@@ -112,6 +115,7 @@ impl Lifetime {
         if !is_unused || self.0[0].is_closed.load(SeqCst) {
             return false;
         }
+
         for state in &*self.0 {
             state.is_closed.store(true, SeqCst);
         }

@@ -222,6 +222,7 @@ impl TenantRoutes {
         if route.is_suspended {
             return Some(vec![UNROUTED.into()]);
         }
+
         Some(
             route
                 .sinks
@@ -255,6 +256,7 @@ impl TenantRoutes {
                 .filter(|named| wanted(named))
                 .map(|named| SinkGuard::take(named, tenant_id, table.serial))
                 .collect();
+
             // A sink without a guard is drained. If it was swapped out after the table was loaded,
             // try again with the new table. If the table is unchanged, return the drained sink,
             // whose deliveries fail with `SinkClosed`.

@@ -46,6 +46,7 @@ impl DeliveryOptions {
             Some(value) => format!("{tenant}/{source}/{value}"),
             None => format!("{tenant}/{source}"),
         };
+
         if key.len() > MAX_KEY_BYTES || key.contains(char::is_control) {
             return format!("sha256:{}", sha256_hex(key.as_bytes()));
         }

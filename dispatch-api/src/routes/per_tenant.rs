@@ -93,6 +93,7 @@ impl PerTenant {
             }
             return Arc::clone(&tenant.sink);
         }
+
         // Catch a plugin's panic, which would otherwise end the task that selects the sinks of all
         // tenants.
         let unbuilt = |why: String| -> Held { Arc::new(Arc::new(Unbuilt(why))) };
@@ -102,6 +103,7 @@ impl PerTenant {
             Ok(Err(error)) => return unbuilt(error.to_string()),
             Err(_) => return unbuilt("the plugin panicked".to_owned()),
         };
+
         let tenant = Tenant {
             sink: Arc::clone(&sink),
             used: Instant::now(),
@@ -139,6 +141,7 @@ async fn drain_when_idle(
         if timeout_at(at, &mut dropped).await.is_ok() {
             return;
         }
+
         let Some(template) = template.upgrade() else {
             return;
         };
@@ -146,6 +149,8 @@ async fn drain_when_idle(
         let Some(tenant) = tenants.get_mut(&name) else {
             return;
         };
+
+        // The map holds one reference. Any other means that the sink is still in use.
         if Arc::strong_count(&tenant.sink) > 1 {
             tenant.used = Instant::now();
         }
@@ -154,6 +159,7 @@ async fn drain_when_idle(
             break tenants.remove(&name);
         }
     };
+
     if let Some(tenant) = idle {
         // The sink has no deliveries, so draining only closes its connections.
         tenant.retire(Instant::now() + IDLE_TIMEOUT).await;

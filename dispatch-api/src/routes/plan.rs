@@ -72,6 +72,7 @@ impl RouteSnapshot {
             let profiles = self.profile(sink).zip(routes.profile(sink));
             profiles.is_some_and(|(old, new)| old.key != new.key || old.identity != new.identity)
         });
+
         let updates = affected
             .iter()
             .filter_map(|id| planner.update(id))
@@ -100,6 +101,7 @@ impl RouteSnapshot {
             if recorded == current {
                 continue;
             }
+
             match &id {
                 RouteId::Source(id) => {
                     let route = self.sources.get(id).cloned();
@@ -112,6 +114,7 @@ impl RouteSnapshot {
             }
             outdated.push(id);
         }
+
         // Mark every outdated route for removal. The change removes only the routes that its table
         // does not set.
         outdated
@@ -149,6 +152,7 @@ impl<'a> Planner<'a> {
         if self.before.histories.get(id) == Some(history) {
             return None;
         }
+
         let mut transfers = BTreeSet::new();
         for previous in self.previous(id) {
             let tenant = match id {
@@ -159,6 +163,7 @@ impl<'a> Planner<'a> {
                 self.compare(previous, next, tenant, &mut transfers);
             }
         }
+
         Some(RouteUpdate {
             id: id.clone(),
             history: history.clone(),
@@ -223,6 +228,7 @@ impl<'a> Planner<'a> {
                 }
                 continue;
             }
+
             let transfer = |successor: Option<Arc<str>>| Transfer {
                 sink: member.name.as_str().into(),
                 tenant: tenant.map(Arc::from),
@@ -235,6 +241,7 @@ impl<'a> Planner<'a> {
                     .is_some_and(|sink| self.before.has_sink(sink) || self.recorded.contains(sink)),
                 successor,
             };
+
             let successors = previous.successors(&member.name, next);
             if successors.is_empty() {
                 transfers.insert(transfer(None));

@@ -48,6 +48,8 @@ impl Routed {
                 .map(|text| shown(text, MAX_EVENT_TYPE_CHARS)),
             ..Self::default()
         };
+
+        // Filters see the event type in full, and fall back to the envelope's own.
         let event_type = match (event_type.as_text(), hook.event_type()) {
             (None, Some(own)) => FieldValue::Text(own.into()),
             _ => event_type,
@@ -67,6 +69,7 @@ impl Routed {
                 false => routed.skipped.push(Arc::clone(sink)),
             }
         }
+
         routed
     }
 
@@ -122,9 +125,11 @@ impl RouteSnapshot {
     pub fn route(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         let route = self.find_route(hook.source_id(), hook.tenant_id());
         let route = route.filter(|route| route.is_suspended || !route.sinks.is_empty())?;
+
         let fields = Fields::of(hook, route.fields().chain(key));
         let mut routed = route.evaluate(hook, &fields, |_| true);
         routed.key = key.iter().find_map(|field| fields.key(field));
+
         if route.is_suspended {
             routed.sinks = vec![UNROUTED.into()];
         }
@@ -161,6 +166,7 @@ impl RouteSnapshot {
         if on_route.is_some() || route.as_ref().is_some_and(|route| route.is_suspended) {
             return Reroute::Suspended;
         }
+
         let is_tenant_removed = hook.tenant_id().is_some_and(|tenant| match sink {
             UNROUTED => self.is_source_of_removed_tenant(hook.source_id(), tenant),
             sink => self.is_of_removed_tenant(tenant, sink),
@@ -168,6 +174,7 @@ impl RouteSnapshot {
         if is_tenant_removed {
             return Reroute::Orphaned(Vec::new(), tenant_removed());
         }
+
         match route.filter(|route| !route.sinks.is_empty()) {
             Some(route) => self.follow(&route, hook, sink),
             None => Reroute::Orphaned(Vec::new(), no_route(hook.source_id())),
@@ -180,8 +187,10 @@ impl RouteSnapshot {
         let mut ids = vec![RouteId::Source(hook.source_id().to_owned())];
         ids.extend(tenant.map(|tenant| RouteId::Tenant(tenant.to_owned())));
         if route.is_of_tenant {
+            // Search the history of the route that is in effect first.
             ids.reverse();
         }
+
         let history = ids
             .iter()
             .filter_map(|id| self.histories.get(id))
@@ -189,6 +198,7 @@ impl RouteSnapshot {
         let successors = history.map_or_else(BTreeSet::new, |history| {
             history.successors(sink, route.sinks)
         });
+
         let is_orphaned = successors.is_empty() && sink != UNROUTED;
         let routed = if successors.is_empty() {
             // Skip the sinks that replaced other sinks. Such a successor may already have received
@@ -199,9 +209,11 @@ impl RouteSnapshot {
         } else {
             route.select(hook, |sink| successors.contains(sink.name()))
         };
+
         if !self.is_planned && !is_orphaned {
             routed.count();
         }
+
         match routed.sinks {
             sinks if is_orphaned => Reroute::Orphaned(sinks, route_removed(sink)),
             sinks if sinks.is_empty() => Reroute::Filtered,

@@ -67,6 +67,7 @@ impl<K: Clone + Eq + Hash, V: Clone> ShardedMap<K, V> {
             change(&mut value);
             return self.set(key, Some(value));
         };
+
         let shard = Arc::make_mut(&mut Arc::make_mut(&mut self.0)[shard]);
         change(&mut Arc::make_mut(&mut shard[index].pair).1);
     }
@@ -79,6 +80,7 @@ impl<K: Clone + Eq + Hash, V: Clone> ShardedMap<K, V> {
             if Arc::ptr_eq(ours, theirs) {
                 continue;
             }
+
             let written = ours.iter().filter(|entry| {
                 !theirs
                     .iter()

@@ -160,6 +160,7 @@ impl NamedSink {
             true => self.slot.instance_ordering.get().copied(),
             false => Some(self.guarantees().ordering),
         };
+
         Profile {
             is_unordered: self.is_available
                 && !self.options.ordered

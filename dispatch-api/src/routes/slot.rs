@@ -94,6 +94,7 @@ impl Slot {
         if let Some(in_use) = slot.lifetime.acquire() {
             return Ok(in_use);
         }
+
         let (key, identity) = (slot.key.clone(), slot.identity.clone());
         let rebuilt = match &slot.origin {
             Origin::Hand => return Err(BuildError::Drained),
@@ -102,6 +103,7 @@ impl Slot {
             }
             Origin::Template(template) => Self::of_template(key, identity, template.renewed()),
         };
+
         let (lifetime, in_use) = Lifetime::renew(&rebuilt.sink);
         *slot = Arc::new(Self {
             lifetime,

@@ -143,6 +143,7 @@ impl RouteSnapshot {
             UNROUTED => !route.is_suspended,
             _ => find(route.sinks, sink).is_some(),
         };
+
         self.suspended_routes > 0
             && routes().any(|route| route.is_suspended)
             && !routes().any(leads_to_sink)
@@ -155,11 +156,13 @@ impl RouteSnapshot {
         {
             return None;
         }
+
         let own = tenant_id
             .or(source.tenant.as_deref().filter(|_| source.follows_tenant))
             .filter(|_| !source.keeps_sinks)
             .and_then(|tenant| self.tenants.get(tenant))
             .filter(|own| !matches!(own, TenantRoute::Shared));
+
         Some(Route {
             source,
             sinks: own.map_or(&*source.sinks, TenantRoute::sinks),
@@ -202,6 +205,7 @@ impl RouteSnapshot {
                     .iter()
                     .map(|(id, _)| RouteId::Tenant(id.clone())),
             );
+
             let active = self
                 .histories
                 .iter()
@@ -217,6 +221,7 @@ impl RouteSnapshot {
         self.serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
         self.reloads += u64::from(change.replaces_all());
         self.is_drained &= !change.replaces_all();
+
         let mut replaced = Vec::new();
         for id in self.affected_by(change) {
             replaced.extend(match &id {
@@ -228,6 +233,7 @@ impl RouteSnapshot {
                 }
             });
         }
+
         // Release the old sinks last, so that a sink which moves to another route is not retired.
         replaced
             .iter()
@@ -252,12 +258,14 @@ impl RouteSnapshot {
             self.source_ids
                 .update(new.tenant.clone(), |ids| _ = ids.insert(id.to_owned()));
         }
+
         let route = RouteId::Source(id.to_owned());
         match &mut new {
             Some(new) if new.is_suspended => self.suspended_routes += 1,
             Some(new) => new.sinks = self.activate(route, &new.sinks, new.tenant.as_deref(), start),
             None => self.deactivate(route),
         }
+
         self.sources.set(id.to_owned(), new);
         old.map_or_else(Vec::new, |old| old.sinks.to_vec())
     }
@@ -271,12 +279,14 @@ impl RouteSnapshot {
     ) -> Vec<NamedSink> {
         let old = self.tenants.get(id).cloned();
         self.suspended_routes -= usize::from(matches!(old, Some(TenantRoute::Suspended)));
+
         let route = RouteId::Tenant(id.to_owned());
         match &mut new {
             Some(TenantRoute::Suspended) => self.suspended_routes += 1,
             Some(TenantRoute::Own(sinks)) => *sinks = self.activate(route, sinks, Some(id), start),
             Some(TenantRoute::Shared) | None => self.deactivate(route),
         }
+
         self.tenants.set(id.to_owned(), new);
         old.map_or_else(Vec::new, |old| old.sinks().to_vec())
     }
@@ -316,6 +326,7 @@ impl RouteSnapshot {
             Some(running) => sink.slot = Arc::clone(&running.sink.slot),
             None => start(&mut sink),
         }
+
         let instance = Instance {
             sink: sink.clone(),
             uses: known.map_or(0, |known| known.uses) + 1,

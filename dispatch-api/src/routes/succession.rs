@@ -110,12 +110,14 @@ impl Succession {
         if guarantees.ordering != Ordering::PerKey {
             return None;
         }
+
         // If the sink panics here, it will panic again during the delivery, which reports it.
         let ordering_key = catch_unwind(AssertUnwindSafe(|| guard.ordering_key(hook, ctx))).ok()?;
         let key = Key {
             scope: guarantees.dedup_scope,
             ordering_key,
         };
+
         Some(Ticket {
             succession: self,
             line: Some(Arc::clone(lock(&self.0).entry(key.clone()).or_default())),
@@ -142,11 +144,13 @@ impl Ticket<'_> {
     /// timeout, this method fails with a transient error.
     pub(crate) async fn enter(&self) -> Result<Place<'_>, SinkError> {
         let line = self.line.as_deref().expect("the ticket is not dropped");
+        // Skip the queue only if it is empty, so that this delivery overtakes no earlier one.
         if line.waiting.is_empty()
             && let Some(place) = self.try_enter(line)
         {
             return Ok(place);
         }
+
         Box::pin(self.wait(line)).await
     }
 
@@ -155,6 +159,7 @@ impl Ticket<'_> {
         let deadline = began + self.timeout * 2;
         let turn = line.waiting.join(None, deadline, None);
         let _ = timeout_at(deadline, turn.wait()).await;
+
         // The turn expires at the deadline and then no longer holds back later deliveries, so this
         // delivery must not start after the deadline.
         while Instant::now() < deadline {
@@ -162,16 +167,19 @@ impl Ticket<'_> {
             let stalled_at = |sender: &Sender| sender.progress_at.max(began) + self.timeout;
             let wake_at = {
                 let mut senders = lock(&line.senders);
+                // Removing a stalled predecessor abandons its deliveries.
                 senders.retain(|it| Instant::now() < stalled_at(it) || !self.follows(it));
                 let predecessors = senders.iter().filter(|it| self.follows(it));
                 predecessors.map(stalled_at).fold(deadline, Instant::min)
             };
+
             if let Some(mut place) = self.try_enter(line) {
                 place.turn = Some(turn);
                 return Ok(place);
             }
             let _ = timeout_at(wake_at, sender_left).await;
         }
+
         let text = "the previous sink has not finished the earlier deliveries of this ordering key";
         Err(SinkError::transient(Outcome::NotStored, "Timeout", text))
     }
@@ -204,6 +212,7 @@ impl Ticket<'_> {
                 abandoned
             }
         };
+
         Some(Place {
             line,
             sink,
@@ -218,6 +227,7 @@ impl Ticket<'_> {
         let address = |sink: &dyn Sink| sink.describe().map(|to| (to.protocol, to.address));
         let has_its_address =
             || address(&*other.sink).is_some_and(|it| Some(it) == address(&**self.guard));
+
         other.serial < self.guard.serial
             && !Arc::ptr_eq(&other.sink, self.guard.instance())
             && (self.key.scope.is_some() || has_its_address())
@@ -227,6 +237,7 @@ impl Ticket<'_> {
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut lines = lock(&self.succession.0);
+        // With two references, only the map and this ticket use the line.
         if self
             .line
             .take()
@@ -268,7 +279,9 @@ pub(crate) async fn in_place<T>(
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let mut senders = lock(&self.line.senders);
+        // Drop this delivery's receiver first, so that `is_closed` shows whether it was the last.
         self.abandoned = None;
+
         let Some(index) = senders
             .iter()
             .position(|it| Arc::ptr_eq(&it.sink, self.sink))

@@ -37,9 +37,11 @@ impl Staged {
             Ok(in_use) => drop(opened.0.insert(address(sink), in_use)),
             Err(error) => drop(unusable.insert(sink.name().to_owned(), error)),
         });
+
         for (sink, error) in &unusable {
             tracing::error!(sink, %error, "cannot route to a drained sink");
         }
+
         Self {
             routes,
             opened,
@@ -60,10 +62,12 @@ impl Staged {
             let unused = Vec::from_iter(sinks.iter().map(|sink| open.0.remove(&address(sink))));
             open.0.extend(self.opened.0);
             publish(self.routes);
+
             // End the uses of the retired sinks only after the new routes are published. Otherwise
             // another `TenantRoutes` could close a sink that the current routes still lead to.
             drop(unused);
         }
+
         Retired { sinks, rejected }
     }
 }
@@ -89,10 +93,12 @@ impl Retired {
         } = self;
         sinks.sort_by(|one, other| one.name.cmp(&other.name));
         sinks.retain(|named| named.slot.lifetime.close_if_unused());
+
         let drained = join_all(sinks.into_iter().map(|named| async move {
             let in_flight = named.slot.lifetime.in_flight();
             let routed = in_flight.drain_hurrying(deadline, || named.flush()).await;
             let rest = named.drain(deadline).await;
+
             // Both reports count the routed deliveries, so they must not be added. The sink's own
             // report may also include other callers.
             let report = DrainReport::new(
@@ -102,6 +108,7 @@ impl Retired {
             (named.name.to_string(), report)
         }))
         .await;
+
         SwapReport { drained, rejected }
     }
 }

@@ -47,7 +47,8 @@ pub(super) struct SourceRoute {
     pub(super) event_type: Vec<Field>,
     /// A tenant's own sinks do not replace those of this source.
     pub(super) keeps_sinks: bool,
-    /// It has no sinks, and is suspended while its only tenant has none either.
+    /// The source has no sinks of its own, and uses those of its only tenant. It is suspended while
+    /// that tenant has none either.
     pub(super) follows_tenant: bool,
     pub(super) tenant: Option<String>,
     pub(super) is_suspended: bool,
@@ -250,6 +251,7 @@ impl RouteTable {
         fn names(sinks: &[NamedSink]) -> BTreeSet<&str> {
             sinks.iter().map(NamedSink::name).collect()
         }
+
         let sources = self.sources.iter().map(|(id, source)| {
             json!([id, names(&source.sinks), source.tenant, source.keeps_sinks])
         });
@@ -257,6 +259,7 @@ impl RouteTable {
             .tenants
             .iter()
             .map(|(id, tenant)| json!([id, names(tenant.sinks())]));
+
         let routes: serde_json::Value = sources.chain(tenants).collect();
         sha256_hex(routes.to_string().as_bytes())
     }

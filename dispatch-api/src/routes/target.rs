@@ -30,6 +30,7 @@ impl TenantRoutes {
             let table = self.table.load();
             let named = table.sink_at(address).filter(|sink| sink.is_available())?;
             let sink = SinkGuard::take(named, address.hook.tenant_id(), table.serial);
+
             // Try again if the sink is drained because it was swapped out after the table was
             // loaded.
             if sink.guard.is_some() || Arc::ptr_eq(&table, &self.table.load()) {

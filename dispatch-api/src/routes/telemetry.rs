@@ -78,6 +78,7 @@ impl TenantMeters {
                 "result" => outcome,
             )
         };
+
         Self {
             delivered: ended("delivered"),
             undelivered: ended("dead_lettered"),
@@ -110,6 +111,7 @@ impl Meters {
             None => ("ok", ""),
             Some(error) => (error.class().as_str(), self.code_label(sink, error.code())),
         };
+
         catch_recorder_panic(|| {
             counter!(
                 "ankusa_dispatch_attempts_total",
@@ -118,6 +120,7 @@ impl Meters {
                 "code" => code.to_owned(),
             )
             .increment(1);
+
             if let Some(error) = error {
                 let is_config = error.class() == ErrorClass::Config;
                 self.of(sink, tenant)
@@ -173,6 +176,7 @@ impl Meters {
                 tenant = OTHER;
             }
         }
+
         meters
             .entry(tenant.to_owned())
             .or_insert_with(|| TenantMeters::register(sink, tenant))

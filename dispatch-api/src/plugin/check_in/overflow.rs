@@ -41,6 +41,7 @@ impl Overflow {
         if ctx.requires_claim || !sink.inline_max_bytes().is_some_and(is_inline) {
             return Self::default();
         }
+
         let guarantees = sink.guarantees();
         let limit = guarantees.max_message_bytes;
         Self {
@@ -84,12 +85,14 @@ impl Overflow {
 fn may_exceed(limit: usize, envelope: &Envelope, ctx: &DeliveryContext) -> bool {
     let own = ctx.attributes().iter();
     let own: usize = own.map(|(name, value)| name.len() + value.len()).sum();
+    // Base64 encodes every three bytes of the body as four.
     let room = limit.saturating_sub(envelope.body().len().div_ceil(3) * 4 + own);
     if envelope.metadata_len().saturating_mul(MAX_EXPANSION)
         < room.saturating_sub(SHORT_FIELDS_BYTES)
     {
         return false;
     }
+
     let mut message = Message::for_delivery(envelope, ctx, NonZeroUsize::MAX);
     message.content = Content::Inline(Bytes::new());
     let attributes = message.attributes().into_iter();

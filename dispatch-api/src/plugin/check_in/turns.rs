@@ -54,7 +54,8 @@ impl Turns {
 
         let mut lines = self.lines();
         let line = lines.entry(key.clone()).or_default();
-        // A watchdog sees only the waits of its own sends.
+        // A watchdog sees only the waits of its own sends. If the previous waiter has a different
+        // observer, signal to the earlier waiters that this delivery waits for them.
         if line
             .back()
             .is_some_and(|last| last.observer != waiter.observer)
@@ -116,6 +117,7 @@ impl Drop for Turn<'_> {
         if let Some(index) = line.iter().position(|it| Arc::ptr_eq(it, &self.waiter)) {
             line.remove(index);
         }
+
         match first_unexpired(line) {
             Some(next) => next.is_next.notify_one(),
             None => drop(lines.remove(&self.key)),
