@@ -68,9 +68,12 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
             let status = get("/v1/status").await;
             let problems = status["problems"].as_array().unwrap().iter();
             let found = Value::from_iter(problems.map(|it| json!([it["level"], it["kind"]])));
-            (found == expected).then_some(()).ok_or(status)
+            match found == expected {
+                true => Ok(status),
+                false => Err(status),
+            }
         })
-        .await;
+        .await
     };
     assert_eq!(post("acme").await, 201);
     expect(json!([])).await;
@@ -95,8 +98,8 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
     expect(json!([["critical", "store_unavailable"]])).await;
 
     filler.set_len(0).unwrap();
-    expect(json!([["info", "rejections"], ["info", "retention"]])).await;
-    let problems = &get("/v1/status").await["problems"];
+    let status = expect(json!([["info", "rejections"], ["info", "retention"]])).await;
+    let problems = &status["problems"];
     assert_eq!(problems[0]["count"], 11);
     has(&problems[1].to_string(), "Delivered hooks were deleted");
     has(&problems[1].to_string(), "The store was short of space");

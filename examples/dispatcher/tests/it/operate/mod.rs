@@ -57,7 +57,15 @@ impl Api<'_> {
     /// Runs a command against this service, and checks its exit status.
     async fn command(&self, line: &str, status: i32) -> Ran {
         let words: Vec<&str> = line.split(' ').chain(["--url", &self.0.admin]).collect();
-        let ran = run(&words).await;
+        let ran = eventually(async || {
+            let ran = run(&words).await;
+            // If the store stalls for two seconds, the status has this warning and lacks other problems.
+            match words[0] == "status" && ran.stdout.contains("this status is incomplete") {
+                true => Err(ran.stdout),
+                false => Ok(ran),
+            }
+        })
+        .await;
         assert_eq!(ran.status, status, "{line}\n{}{}", ran.stdout, ran.stderr);
         ran
     }
