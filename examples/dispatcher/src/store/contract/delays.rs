@@ -114,6 +114,8 @@ async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     for end in [retry(HOUR), retry(HOUR), retry(HOUR), delivered()] {
         store.add_ended(hook("globex"), end).await;
     }
+    // A closing PostgreSQL store drops the activity that it cannot write within five seconds.
+    store.flush_activity().await.unwrap();
     store.restart(|_| {}).await;
     store.expect_counts(4, 4, 3).await;
 
