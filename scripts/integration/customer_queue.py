@@ -188,7 +188,9 @@ class Operator:
         require(is_expected, f"{block}exited with {ran.returncode}: {output}")
 
     def save_outputs(self, stack: Stack) -> None:
-        (self.folder / "acme.json").write_text(json.dumps({"sinks": [stack.sink()]}))
+        # `trigger` fails if the first attempt times out.
+        sink = stack.sink() | {"timeout_ms": 30_000}
+        (self.folder / "acme.json").write_text(json.dumps({"sinks": [sink]}))
 
 
 async def onboard(operator: Operator, node: Node, host: HostIdentity) -> None:
@@ -196,6 +198,10 @@ async def onboard(operator: Operator, node: Node, host: HostIdentity) -> None:
     page = Page("onboarding.md", skip=("1. Create the role and the queue",))
     old = Stack("old", CUSTOMER_ACCOUNT, host.arn, "fifo")
     new = Stack("new", CUSTOMER_ACCOUNT, host.arn, "fifo")
+
+    # moto loads a service at its first request, and the dry run has a fixed time limit.
+    client("sts", HOST_ACCOUNT).get_caller_identity()
+    old.require_redrive_policy()
 
     async def require_hooks(stack: Stack, count: int) -> None:
         await node.wait_for("/v1/hooks?state=waiting", lambda it: not it["entries"])
