@@ -16,6 +16,8 @@ export PROGRAMS TEST_PROGRAMS
 PROGRAMS=$(target_dir)/programs/debug
 TEST_PROGRAMS=$(target_dir)/test-programs.json
 dispatcher=$PROGRAMS/dispatcher
+baselines=$(target_dir)/baseline/debug
+declare -A old_commits=(["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a)
 
 ## Builds
 
@@ -33,6 +35,14 @@ stage_programs() {
 
 stage_baseline() {
     scripts/baseline.sh
+}
+
+stage_old_baselines() {
+    local release
+    for release in "${!old_commits[@]}"; do
+        step "$release"
+        BASELINE=${old_commits[$release]} scripts/baseline.sh
+    done
 }
 
 stage_clippy() {
@@ -173,7 +183,7 @@ EOF
 }
 
 stage_upgrade() {
-    upgrades "$(target_dir)/baseline/debug/dispatcher-$BASELINE" | scenarios
+    upgrades "$baselines/dispatcher-$BASELINE" | scenarios
 }
 
 upgrades() { # BASELINE
@@ -317,18 +327,14 @@ stage_archive() {
 }
 
 stage_older_release() {
-    local older
     step "0.1.2"
-    older=$(BASELINE=2b231882 scripts/baseline.sh)
-    upgrades "$older" | scenarios
+    upgrades "$baselines/dispatcher-${old_commits["0.1.2"]}" | scenarios
 
     step "0.1.1, whose nodes keep running during the migration"
-    older=$(BASELINE=ce319c1 scripts/baseline.sh)
-    upgrades "$older" | scenarios
+    upgrades "$baselines/dispatcher-${old_commits["0.1.1"]}" | scenarios
 
     step "the 0.1.0 update, which cannot run beside this release and stores a transfer in another form"
-    older=$(BASELINE=a0f732a scripts/baseline.sh)
-    transfers "$older" | scenarios
+    transfers "$baselines/dispatcher-${old_commits["0.1.0-update"]}" | scenarios
 }
 
 stage_scenarios() {
