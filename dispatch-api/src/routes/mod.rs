@@ -64,8 +64,8 @@ use crate::watchdog::Watchdog;
 
 /// The active routes of a host.
 ///
-/// [`TenantRoutes::select`] takes no lock. A swap takes effect immediately for later lookups;
-/// deliveries that hold a [`SinkGuard`] finish on the sink that they selected.
+/// [`TenantRoutes::select`] reads the table without a lock. A swap takes effect immediately for
+/// later lookups; deliveries that hold a [`SinkGuard`] finish on the sink that they selected.
 #[derive(Debug)]
 pub struct TenantRoutes {
     table: ArcSwap<RouteSnapshot>,
