@@ -136,13 +136,16 @@ async fn measure(producer: impl Producer, workload: Workload) -> Result<Timing, 
 }
 
 /// The messages that the callers share, so that one caller's retry delays no other message.
+/// On a FIFO queue, each group has its own share, so that no other group makes up for its delay.
 struct Job<P> {
     producer: P,
     /// The payloads, followed by the first few again, so that every batch is a slice.
     hooks: Vec<Envelope>,
     payloads: usize,
-    messages: usize,
-    next: AtomicUsize,
+    /// The number of messages in a share.
+    share: usize,
+    /// How many messages of each share the callers have taken.
+    taken: Vec<AtomicUsize>,
 }
 
 impl<P: Producer> Job<P> {
@@ -151,19 +154,23 @@ impl<P: Producer> Job<P> {
         let payloads = hooks.len();
         hooks.extend_from_within(..producer.batch_size());
 
+        let shares = workload.groups.unwrap_or(1);
         Ok(Self {
             producer,
             hooks,
             payloads,
-            messages: workload.messages,
-            next: AtomicUsize::new(0),
+            share: workload.messages / shares,
+            taken: (0..shares).map(|_| AtomicUsize::new(0)).collect(),
         })
     }
 
     fn take(&self, group: Option<usize>) -> Option<Batch<'_>> {
         let batch_size = self.producer.batch_size();
-        let first = self.next.fetch_add(batch_size, Ordering::Relaxed);
-        let count = self.messages.saturating_sub(first).min(batch_size);
+        let index = group.unwrap_or(0);
+        let taken = self.taken[index].fetch_add(batch_size, Ordering::Relaxed);
+
+        let first = index * self.share + taken;
+        let count = self.share.saturating_sub(taken).min(batch_size);
         (count > 0).then(|| Batch {
             hooks: &self.hooks[first % self.payloads..][..count],
             first,
