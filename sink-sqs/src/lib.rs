@@ -30,7 +30,7 @@
 //! ```toml
 //! [sinks.main]
 //! kind = "sqs"
-//! queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks.fifo"
+//! queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks"
 //! ```
 //!
 //! The declaration `use sink_sqs as _;` links the plugin. If your linker drops unreferenced
