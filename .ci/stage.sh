@@ -370,6 +370,8 @@ stage_seeds() {
         "ROUTING_SEEDS=$seed..$((seed + 4))"
         # A smaller sample could miss the share of seeds that must meet the delay bounds by chance.
         "SIMULATION_SEEDS=$seed..$((seed + 100))"
+        # As with the fixed seeds. One scenario with hundreds of tenants can outlast all the other tests.
+        SIMULATION_SKIP_EXPENSIVE=1
     )
 
     step "random seeds; to repeat them: SEED=$seed .ci/run seeds"
