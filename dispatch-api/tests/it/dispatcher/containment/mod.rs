@@ -8,12 +8,10 @@
 //! Each invariant must hold on every seed. The delay bounds must hold on [`MIN_PERCENT`] of the
 //! seeds. No rule or allowance is added for one seed.
 //!
-//! For a long run, optimize the dispatcher and Tokio:
+//! For a long run, use an optimized build:
 //!
 //! ```sh
-//! SIMULATION_SEEDS=0..5000 cargo test --test it \
-//!     --config profile.dev.package.dispatch-api.opt-level=2 \
-//!     --config profile.dev.package.tokio.opt-level=2 faults_delay
+//! SIMULATION_SEEDS=0..5000 cargo test --profile simulation -p dispatch-api --test it faults_delay
 //! ```
 
 mod checker;
