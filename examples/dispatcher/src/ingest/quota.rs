@@ -34,7 +34,8 @@ struct RawQuota {
     #[schemars(range(min = 1))]
     burst: Option<u32>,
     /// Bytes of pending and dead-lettered deliveries, across all nodes, at which new hooks are
-    /// rejected; 1 or more. Default: no limit.
+    /// rejected; 1 or more. The size is an estimate that can briefly be too high or too low.
+    /// Default: no limit.
     #[schemars(range(min = 1))]
     max_backlog_bytes: Option<u64>,
 }

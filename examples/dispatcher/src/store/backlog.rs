@@ -53,6 +53,9 @@ impl BacklogSizes {
     }
 
     /// Counts a new hook until the next refresh, so that a burst cannot outrun the quota.
+    ///
+    /// On PostgreSQL, a concurrent refresh may already include the hook, or may replace this count
+    /// with an older one. An exact count would make ingest and the refresh wait for each other.
     pub(super) fn add(&self, hook: &NewHook) {
         if self.is_used() {
             let tenant = TenantKey::of_hook(&hook.envelope).name();
