@@ -8,14 +8,17 @@ transaction fails, if a paused backlog does not stay paused, if the status does 
 an upgrade from 0.1.1, if a maintenance step fails, or if the earlier release cannot
 restart and deliver on the new schema.
 
-A source that follows its tenant must be rejected while the earlier release runs. After the
-steps of "Going back" in docs/upgrading.md, that release must deliver the source's backlog.
+A source that follows its tenant must be rejected while a release before 0.1.4 runs, and must
+work on both nodes otherwise. After the steps of "Going back" in docs/upgrading.md, the earlier
+release must deliver the source's backlog.
 """
 
+import subprocess
 import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 from .harness.checks import poll, require
@@ -116,6 +119,11 @@ async def create_unrouted_sink(old: Node, config: Config) -> None:
         await old.reload()
 
 
+def supports_followers(dispatcher: Path) -> bool:
+    version = subprocess.check_output([dispatcher, "--version"], text=True).split()[1]
+    return [int(part) for part in version.split("+")[0].split(".")] >= [0, 1, 4]
+
+
 class Follower:
     """A source that uses its tenant's ordered sink."""
 
@@ -128,8 +136,10 @@ class Follower:
         address = Address(self.TENANT, "own")
         self._sink = destination.sink(SinkKind.HTTP, address, name="out", ordered=True)
 
-    async def require_rejection(self, node: Node) -> None:
+    async def create_tenant(self, node: Node) -> None:
         await node.put_sinks(self.TENANT, self._sink)
+
+    async def require_rejection(self, node: Node) -> None:
         url = node.admin_url + self.SOURCES
         async with self._bed.http.post(url, json=self._definition) as response:
             text = await response.text()
@@ -139,16 +149,21 @@ class Follower:
     async def create(self, node: Node) -> None:
         await node.request("POST", self.SOURCES, self._definition)
 
+    async def wait_until_known(self, node: Node) -> None:
+        await node.wait_for(f"/v1/sources?search={self.TENANT}", lambda it: it["entries"])
+
     async def send(self, node: Node) -> None:
         sender = HttpSender(self._bed, node)
         for _ in range(10):
             hook = Hook(self.TENANT, "own", {"own": Delivery()}, key=self.TENANT)
             await sender.send(hook)
 
-    async def prepare_rollback(self, node: Node) -> None:
-        """Follows the manual while the source has a backlog."""
+    async def create_backlog(self, node: Node) -> None:
         await node.post(f"/v1/tenants/{self.TENANT}/pause")
         await self.send(node)
+
+    async def prepare_rollback(self, node: Node) -> None:
+        """Follows the manual's steps for a release before 0.1.4."""
         shown = await node.api("GET", f"{self.SOURCES}/own")
         edited = shown | {"sinks": [self._sink], "keep_unchanged": True}
         await node.request("PUT", f"{self.SOURCES}/own", edited)
@@ -158,6 +173,7 @@ class Follower:
 
 
 async def run(args: Namespace) -> None:
+    old_supports_followers = supports_followers(args.baseline)
     async with testbed(args.dispatcher) as bed:
         destination = await Destination.start(bed)
         server = await Server.primary(bed, binary=args.baseline)
@@ -195,7 +211,13 @@ async def run(args: Namespace) -> None:
                 http.nodes.append(new)
                 await wait_until_delivering(new)
                 await wait_until_delivering(old)
-                await follower.require_rejection(new)
+                await follower.create_tenant(new)
+                if old_supports_followers:
+                    await follower.create(new)
+                    await follower.wait_until_known(old)
+                    await follower.send(old)
+                else:
+                    await follower.require_rejection(new)
                 # The status reports only the nodes that restrict the use of features.
                 if old_version == MIN_NODE_VERSION:
                     await new.wait_for("/v1/status", shows_upgrade)
@@ -203,7 +225,8 @@ async def run(args: Namespace) -> None:
                 http.nodes.remove(old)
                 await old.shut_down()
                 await new.wait_for("/v1/status", lambda it: not shows_upgrade(it))
-                await follower.create(new)
+                if not old_supports_followers:
+                    await follower.create(new)
                 await follower.send(new)
 
         require(not any(hook.has_arrived for hook in backlog), "the pause was lost")
@@ -212,7 +235,9 @@ async def run(args: Namespace) -> None:
         await new.wait_until_drained()
 
         # A rollback: the earlier release is alone on the new schema.
-        await follower.prepare_rollback(new)
+        await follower.create_backlog(new)
+        if not old_supports_followers:
+            await follower.prepare_rollback(new)
         await new.shut_down()
         await old.restart()
         await follower.send(old)

@@ -73,6 +73,7 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
         "DISPATCH_RECEIVED_AT=1764500000000",
         "DISPATCH_CONTENT_TYPE=application/json",
         "DISPATCH_SIZE=18",
+        "DISPATCH_SENT_AT=",
         "DISPATCH_DEDUPE_KEY=d1",
         "DISPATCH_IDEMPOTENCY_KEY=acme:github:d1",
         "DISPATCH_REDELIVERY_COUNT=1",
@@ -189,6 +190,7 @@ async fn the_keys_and_flags_of_later_releases_are_accepted() {
         include_str!("a0f732a.toml"),
         include_str!("ce319c1.toml"),
         include_str!("ce319c1-single.toml"),
+        include_str!("d529f1ca.toml"),
     ] {
         place.write(config);
         let mut check = place.command(&["--check", "--until-empty", "--log", "json"]);

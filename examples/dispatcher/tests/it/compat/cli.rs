@@ -19,7 +19,9 @@ fn parse(line: &str) -> String {
 
 /// Each line is a command line, optionally followed by ` | ` and the defaults of its flags.
 fn recorded_flags() -> String {
-    read("a0f732a/flags.txt") + &read("ce319c1/flags.txt") + &read("6be5f35e/flags.txt")
+    ["a0f732a", "ce319c1", "6be5f35e", "d529f1ca"]
+        .map(|release| read(&format!("{release}/flags.txt")))
+        .concat()
 }
 
 #[test]

@@ -12,12 +12,13 @@ use crate::support::postgres;
 use crate::wait::eventually;
 
 /// Each release, with the SQLite and PostgreSQL fixtures of its schema versions.
-const RELEASES: [(&str, &str, &str); 5] = [
+const RELEASES: [(&str, &str, &str); 6] = [
     ("1e6cff7", "sqlite-2", "postgres-1"),
     ("a0f732a", "sqlite-5", "postgres-5"),
     ("ce319c1", "sqlite-7", "postgres-11"),
     ("2b231882", "sqlite-9", "postgres-14"),
     ("6be5f35e", "sqlite-9", "postgres-14"),
+    ("d529f1ca", "sqlite-9", "postgres-14"),
 ];
 
 /// A request, and the release's response to it. Its line may have `{name}` placeholders.
@@ -118,8 +119,8 @@ impl Exchange {
 #[tokio::test]
 async fn metrics_keep_their_names_types_and_labels() {
     for (release, fixture, _) in RELEASES {
-        // That release added no metric.
-        if release != "6be5f35e" {
+        // These releases added no metric.
+        if !["6be5f35e", "d529f1ca"].contains(&release) {
             verify_metrics(release, &Node::on_sqlite(fixture).await).await;
         }
     }

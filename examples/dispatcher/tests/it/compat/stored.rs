@@ -10,13 +10,10 @@ use super::json::has_values;
 use super::node::{Node, State, send};
 use crate::support::Workplace;
 use crate::support::postgres::{self, Database};
-use crate::test_size::sized;
 
 #[tokio::test]
 async fn every_sqlite_format_opens_whole() {
-    // The oldest format passes through every migration.
-    let current = current_sqlite_version().await;
-    for version in sized(vec![1, current], Vec::from_iter(1..=current)) {
+    for version in 1..=current_sqlite_version().await {
         let mut node = Node::on_sqlite(&format!("sqlite-{version}")).await;
         verify(&node).await;
 
