@@ -7,7 +7,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/ci.sh
 
-export TEST_SIZE=${TEST_SIZE:-full}
 # Nobody edits the checkout there, and the cache makes the first build slower.
 [ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
 
@@ -17,7 +16,7 @@ PROGRAMS=$(target_dir)/programs/debug
 TEST_PROGRAMS=$(target_dir)/test-programs.json
 dispatcher=$PROGRAMS/dispatcher
 baselines=$(target_dir)/baseline/debug
-declare -A old_commits=(["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a)
+declare -A old_commits=(["0.1.3"]=6be5f35e ["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a)
 
 ## Builds
 
@@ -218,7 +217,9 @@ stage_test() {
     grep -qx 'cargo test' <<<"$commands" || fail "README.md: expected the command 'cargo test'"
 
     while IFS= read -r command; do
-        readme_command "${command/#cargo test/cargo test --no-fail-fast}"
+        # A full run takes too long to repeat for each program that fails.
+        [ "${TEST_SIZE:-}" != full ] || command=${command/#cargo test/cargo test --no-fail-fast}
+        readme_command "$command"
     done <<<"$commands"
 }
 
@@ -327,6 +328,9 @@ stage_archive() {
 }
 
 stage_older_release() {
+    step "0.1.3"
+    upgrades "$baselines/dispatcher-${old_commits["0.1.3"]}" | scenarios
+
     step "0.1.2"
     upgrades "$baselines/dispatcher-${old_commits["0.1.2"]}" | scenarios
 

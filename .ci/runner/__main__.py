@@ -100,6 +100,10 @@ def main() -> int:
     current = results.carried_over(stored) if args.resume else {}
     current |= {stage.name: results.Result() for stage in stages}
     results.store(stored | current, path)
+    # A resumed run has the stages, and therefore the size, of the run that it continues.
+    if plan.is_full(current):
+        os.environ["TEST_SIZE"] = "full"
+
     for number in (signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     execution = Execution([str(DIRECTORY / "stage.sh")], target, logs)

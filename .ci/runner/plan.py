@@ -7,6 +7,7 @@ from pathlib import Path
 
 DIRECTORY = Path(__file__).resolve().parent.parent
 DEFAULT_GROUP = "default"
+FULL_GROUP = "full"
 
 
 @dataclass(frozen=True)
@@ -40,9 +41,16 @@ class Plan:
     def select(self, names: Collection[str]) -> list[Stage]:
         """Returns the named stages and groups, with the stages that they depend on."""
         wanted = set(names)
+        if FULL_GROUP in wanted:
+            wanted.add(DEFAULT_GROUP)
+
         selected = []
         for stage in reversed(self.stages):
             if not wanted.isdisjoint([stage.name, *stage.groups]):
                 wanted.update(stage.after)
                 selected.append(stage)
         return selected[::-1]
+
+    def is_full(self, names: Collection[str]) -> bool:
+        """Returns whether a run with these stages is a run of the group `full`."""
+        return all(stage.name in names for stage in self.select([FULL_GROUP]))

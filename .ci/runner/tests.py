@@ -96,6 +96,15 @@ class Tests(unittest.TestCase):
         selected = [stage.name for stage in Plan.load().select(["upgrade"])]
         self.assertEqual(selected, ["programs", "baseline", "upgrade"])
 
+    def test_the_full_tier_includes_the_default_one(self) -> None:
+        plan = Plan.load()
+        default, full = (
+            {stage.name for stage in plan.select([group])}
+            for group in ("default", "full")
+        )
+        self.assertLess(default, full)
+        self.assertEqual((plan.is_full(default), plan.is_full(full)), (False, True))
+
     def test_a_failure_or_an_unlisted_skip_fails_and_is_resumed(self) -> None:
         stages = [
             Stage("build", "", is_build=True),

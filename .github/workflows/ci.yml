@@ -6,18 +6,20 @@ on:
     branches: [main]
     tags: ["*"]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 180
     container:
       # The prerequisites are Debian packages. The API listing needs this toolchain's rustdoc JSON.
       image: rust:1.95-bookworm
@@ -39,6 +41,9 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run --install
+        if: github.event_name != 'schedule' && github.ref_type != 'tag'
+      - run: .ci/run --install full
+        if: github.event_name == 'schedule' || github.ref_type == 'tag'
       - run: .ci/run --install release
         if: github.ref_type == 'tag'
       - uses: actions/upload-artifact@v4

@@ -3,7 +3,7 @@
 //! | `TEST_SIZE` | Runs |
 //! |---|---|
 //! | Unset or `small` | A few seeds, and small volumes |
-//! | `full` | The seeds and volumes of CI, with every regression seed |
+//! | `full` | The seeds and volumes of `.ci/run full`, with every regression seed |
 
 use std::env::{VarError, var};
 
