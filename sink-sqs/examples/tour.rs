@@ -1,24 +1,24 @@
 //! A tour of the SQS plugin: `cargo run --example tour`.
 //!
 //! It sends orders for three tenants to an unreliable SQS server in this process, moves one tenant
-//! to its own queue meanwhile, and consumes every queue. It fails if an order is missing.
+//! to its own queue meanwhile, and consumes every queue. It fails if an order is missing, or if
+//! the tenant has not used both queues.
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::future::pending;
+use std::ops::Range;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use dispatch_api::consume::{Consumer, ConsumerSettings, Received};
+use dispatch_api::consume::{Consumer, Received};
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{Outgoing, Sender};
-use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use sink_sqs::{QueueOptions, SqsQueue};
-use sink_testkit::sqs::{Answer, ErrorCode, Fault, Hold, Operation, SqsServer};
-use tokio::time::Instant;
+use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
+use tokio::time::{Instant, sleep};
 
 const CONFIG: &str = r#"
     shared = { kind = "sqs", queue_url = "$SQS/000000000000/shared", format = "raw" }
@@ -38,7 +38,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    println!("Sending {ORDERS} orders for each tenant, and moving acme to the premium queue.\n");
+    println!("1. Starting an SQS server that will fail nine requests.");
     let sqs = unreliable_sqs().await?;
     // The test server's settings replace your own AWS variables.
     let services = HostServices::new().with_environment(|name| match name {
@@ -47,34 +47,33 @@ async fn main() -> Result<()> {
         _ => None,
     });
 
-    // Build the sinks by name. The registry has the kind "sqs" because this program links sink-sqs.
+    println!("2. Building the sinks by name from the configuration.");
+    // The registry has the kind "sqs" because this program links sink-sqs.
     let config: toml::Table = CONFIG.replace("$SQS", &sqs.endpoint()).parse()?;
     let registry = Registry::linked()?;
     let sink = |name: &str| NamedSink::from_table(name, &config[name], &registry, &services);
     let table = RouteTable::new().with_source("shop", [sink("shared")?], Default::default());
     let routes = Arc::new(TenantRoutes::new(table));
 
-    // Send for all tenants at once. The sender fills batches, and retries the requests that fail.
+    println!("3. Sending {ORDERS} orders for each of three tenants.");
+    // The sender fills batches, and retries the requests that fail.
     let sender = Sender::for_routes(Arc::clone(&routes), "shop");
-    let sending = try_join_all(TENANTS.map(|tenant| send(&sender, tenant)));
-
-    // Swap acme's sink when half of the requests have been sent.
-    let halfway = Hold::new();
-    sqs.fault(
-        Operation::SendMessageBatch,
-        Fault::wait_after_storing(halfway.gate()).after(150),
-    );
-    let swapping = async {
-        halfway.arrived().await;
-        halfway.release();
+    let swap = async {
+        println!("4. Moving acme to the premium queue while its orders are in flight.");
         let deadline = Instant::now() + Duration::from_secs(30);
-        Ok(routes
-            .swap_tenant("acme", Some(vec![sink("premium")?]), deadline)
-            .await)
+        let sinks = vec![sink("premium")?];
+        Ok(routes.swap_tenant("acme", Some(sinks), deadline).await)
     };
-    tokio::try_join!(sending, swapping)?;
+    let acme = async {
+        send(&sender, "acme", 0..400).await?;
+        tokio::try_join!(send(&sender, "acme", 400..600), swap)?;
+        send(&sender, "acme", 600..ORDERS).await
+    };
+    let [globex, initech] = ["globex", "initech"].map(|tenant| send(&sender, tenant, 0..ORDERS));
+    tokio::try_join!(acme, globex, initech)?;
 
-    let [shared, premium] = QUEUES.map(|name| consume(sqs.queue_url(name), &services));
+    println!("5. Consuming both queues.\n");
+    let [shared, premium] = QUEUES.map(|name| consume(&sqs, name, &services));
     let (shared, premium) = tokio::try_join!(shared, premium)?;
     report(&sqs, &shared, &premium)
 }
@@ -97,8 +96,8 @@ async fn unreliable_sqs() -> Result<SqsServer> {
 }
 
 /// Sends a tenant's orders, 100 at a time. `Ok` means that SQS has stored them all.
-async fn send(sender: &Sender, tenant: &str) -> Result<()> {
-    let sends = stream::iter(0..ORDERS).map(async |number| {
+async fn send(sender: &Sender, tenant: &str, numbers: Range<usize>) -> Result<()> {
+    let sends = stream::iter(numbers).map(async |number| {
         let order = Order {
             tenant: tenant.to_owned(),
             number,
@@ -110,15 +109,23 @@ async fn send(sender: &Sender, tenant: &str) -> Result<()> {
 }
 
 /// Consumes a queue until it is empty. `Ok` from the handler deletes a message.
-async fn consume(url: String, services: &HostServices) -> Result<Vec<Order>> {
-    let queue = SqsQueue::for_queue_with(url, QueueOptions::default(), services)?;
+async fn consume(sqs: &SqsServer, name: &str, services: &HostServices) -> Result<Vec<Order>> {
+    // A stop waits for the open polls, which last for 20 seconds by default.
+    let options = QueueOptions {
+        wait_ms: Some(1_000),
+        ..QueueOptions::default()
+    };
+    let queue = SqsQueue::for_queue_with(sqs.queue_url(name), options, services)?;
     let (arrivals, arrived) = mpsc::channel();
     let handler = async move |received: Received| Ok(arrivals.send(received.json::<Order>()?)?);
 
-    let mut settings = ConsumerSettings::default();
-    settings.until_empty = true;
-    let consumer = Consumer::new(settings).concurrency(50);
-    consumer.run_until(queue, handler, pending::<()>()).await?;
+    let emptied = async {
+        while sqs.messages(name).is_ok_and(|left| !left.is_empty()) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let consumer = Consumer::default().concurrency(50);
+    consumer.run_until(queue, handler, emptied).await?;
     Ok(arrived.try_iter().collect())
 }
 
@@ -147,8 +154,13 @@ fn report(sqs: &SqsServer, shared: &[Order], premium: &[Order]) -> Result<()> {
         println!("{:20}{:8}{failed:8}", operation.name(), requests.len());
     }
 
-    match is_complete {
-        true => Ok(()),
-        false => Err("an order is missing".into()),
+    if !is_complete {
+        return Err("an order is missing".into());
     }
+    for (queue, orders) in QUEUES.into_iter().zip([shared, premium]) {
+        if !orders.iter().any(|order| order.tenant == "acme") {
+            return Err(format!("the {queue} queue has no order of acme").into());
+        }
+    }
+    Ok(())
 }
