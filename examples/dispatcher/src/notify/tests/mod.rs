@@ -1,5 +1,8 @@
 mod alarms;
+mod faulty;
 mod histories;
+mod node;
+mod timing;
 mod world;
 
 use std::collections::{BTreeMap, HashSet};
