@@ -514,8 +514,10 @@ async fn an_idle_connection_is_closed_after_the_idle_timeout() {
         http.idle_timeout = Duration::from_millis(500);
     })
     .await;
+    let clock = StoppedClock::new();
     let mut stream = host.connect("").await;
     exchange(&mut stream, KEEP_ALIVE).await;
+    drop(clock);
     assert_eq!(answer(stream).await, " | ");
 }
 

@@ -161,12 +161,12 @@ async fn the_status_names_the_limit_that_a_backlog_waits_for() {
         let (_workplace, service) = start(&config(&store_url(), "shared", option).await).await;
         let api = Api(&service, support::client());
         api.while_paused(api.send("slow", 100)).await;
-        has(
-            api.problem("sink_limited").await["summary"]
-                .as_str()
-                .unwrap(),
-            limit,
-        );
+        // The problem would end with the backlog.
+        let problem = tokio::select! {
+            problem = api.problem("sink_limited") => problem,
+            () = send_forever(&api, "slow") => unreachable!("the traffic does not end"),
+        };
+        has(problem["summary"].as_str().unwrap(), limit);
     }
 }
 
@@ -259,7 +259,7 @@ async fn a_failing_node_stops_no_other_and_is_named() {
     for api in [&good, &bad] {
         let summary = tokio::select! {
             problem = api.problem("node_failing") => problem["summary"].to_string(),
-            () = send_forever(&bad) => unreachable!("the traffic does not end"),
+            () = send_forever(&bad, "good") => unreachable!("the traffic does not end"),
         };
         has(&summary, nodes["nodes"][0]["id"].as_str().unwrap());
     }
@@ -317,9 +317,9 @@ async fn a_resume_ends_the_throttle_on_every_node() {
         .await;
 }
 
-async fn send_forever(api: &Api<'_>) {
+async fn send_forever(api: &Api<'_>, tenant: &str) {
     loop {
-        api.send("good", 1).await;
+        api.send(tenant, 1).await;
         sleep(Duration::from_millis(50)).await;
     }
 }

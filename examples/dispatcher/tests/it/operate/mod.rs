@@ -47,7 +47,7 @@ impl Api<'_> {
     }
 
     async fn get(&self, path: &str) -> Value {
-        self.ask(Method::GET, path, Value::Null).await.1
+        support::complete(async || self.ask(Method::GET, path, Value::Null).await.1).await
     }
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
@@ -59,8 +59,7 @@ impl Api<'_> {
         let words: Vec<&str> = line.split(' ').chain(["--url", &self.0.admin]).collect();
         let ran = eventually(async || {
             let ran = run(&words).await;
-            // If the store stalls for two seconds, the status has this warning and lacks other problems.
-            match words[0] == "status" && ran.stdout.contains("this status is incomplete") {
+            match words[0] == "status" && ran.stdout.contains(support::INCOMPLETE) {
                 true => Err(ran.stdout),
                 false => Ok(ran),
             }

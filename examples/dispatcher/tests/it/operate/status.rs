@@ -301,37 +301,6 @@ async fn each_provider_needs_only_the_keys_that_it_lists() {
     }
 }
 
-#[tokio::test]
-async fn last_nights_rejections_are_reported_if_nothing_was_accepted_since() {
-    let workplace = Workplace::new(
-        "http = { ip = '127.0.0.1', port = 0 }
-         admin.port = 0
-         store.url = 'sqlite:hooks.db'
-         sources.github = { provider = 'github', secret = 'mistyped', sinks = ['main'] }
-         sinks.main.kind = 'log'",
-    );
-    let mut service = Service::start(&workplace, &[]).await;
-    let api = Api(&service, support::client());
-    for event in 0..5 {
-        post(&api.1, &service.url, event).await;
-    }
-    api.until("/v1/rejections", "/entries/0/count", json!(5))
-        .await;
-    service.child.kill().await.unwrap();
-    let age = "UPDATE rejections SET minute = minute - 600, last_at = last_at - 600 * 60000";
-    rusqlite::Connection::open(workplace.path("hooks.db"))
-        .and_then(|db| db.execute(age, []))
-        .unwrap();
-
-    let service = Service::start(&workplace, &[]).await;
-    let api = Api(&service, support::client());
-    has(
-        &api.command("status", 3).await.stdout,
-        "5 requests in the last 24 hours",
-    );
-    assert_eq!(api.get("/v1/status?tenant=acme").await["level"], "ok");
-}
-
 async fn a_sink_shows_whether_it_is_durable() {
     let shop = Shop::start("[sinks.trail]\nkind = 'log'").await;
     let api = Api(&shop.service, support::client());

@@ -47,8 +47,16 @@ async fn a_canary_that_renames_a_sink_shares_its_rate_limit() {
     };
     let sent = || requests.load(Ordering::Relaxed);
     let measure = async {
-        // The first node learns of the second within three seconds.
-        until("the shares have settled", async || sent() >= 80).await;
+        let database = support::postgres::connect(&store).await;
+        let users =
+            r#"SELECT DISTINCT node FROM dispatch.reports WHERE report::text LIKE '%"until"%'"#;
+        until("both nodes report that they use the limit", async || {
+            database.execute(users, &[]).await.unwrap() == 2
+        })
+        .await;
+        // No state shows that a node has read the other's report, so this spans several exchanges.
+        let settled = sent() + 80;
+        until("the shares have settled", async || sent() >= settled).await;
         let (started, before) = (Instant::now(), sent());
         until("more hooks arrive", async || sent() >= before + 50).await;
         (sent() - before) as f64 / started.elapsed().as_secs_f64()

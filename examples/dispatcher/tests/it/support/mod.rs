@@ -14,9 +14,13 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use crate::machine::reserve_slot;
+use crate::wait::eventually;
 
 /// A secret that must not come out anywhere.
 pub(crate) const CANARY: &str = "canary-secret-key";
+
+/// If the store stalls for two seconds, the status has this warning and lacks other problems.
+pub(crate) const INCOMPLETE: &str = "this status is incomplete";
 
 const ROOT_CERTIFICATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/tenants/ca.pem");
 
@@ -151,6 +155,18 @@ pub(crate) fn client_builder() -> reqwest::ClientBuilder {
 
 pub(crate) fn client() -> reqwest::Client {
     client_builder().build().unwrap()
+}
+
+/// Repeats a request while its response is a status that a slow store has left incomplete.
+pub(crate) async fn complete(get: impl AsyncFn() -> Value) -> Value {
+    eventually(async || {
+        let response = get().await;
+        match response["problems"].to_string().contains(INCOMPLETE) {
+            true => Err(response),
+            false => Ok(response),
+        }
+    })
+    .await
 }
 
 pub(crate) fn signal(child: &Child, name: &str) {

@@ -6,7 +6,9 @@ use sink_testkit::sqs::SqsServer;
 
 use crate::support::service::Service;
 use crate::support::stores::store_url;
-use crate::support::{Workplace, client, postgres, server_with, signal, sqs_sink, stored_bodies};
+use crate::support::{
+    Workplace, client, complete, postgres, server_with, signal, sqs_sink, stored_bodies,
+};
 use crate::wait::{eventually, until};
 
 pub(crate) const ACME: &str = "/v1/tenants/acme/sinks";
@@ -118,7 +120,7 @@ url = "{store}"
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        self.call(Method::GET, path, Value::Null, 200).await
+        complete(async || self.call(Method::GET, path, Value::Null, 200).await).await
     }
 
     pub(crate) async fn post(&self, path: &str) {

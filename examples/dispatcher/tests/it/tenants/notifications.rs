@@ -1,4 +1,4 @@
-//! `[notify]` on one node with SQLite, or on three with PostgreSQL.
+//! `[notify]` with real processes. Its timing rules are tested in `src/notify/tests`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,21 +17,21 @@ use tokio::time::sleep;
 use url::Url;
 
 use crate::support::service::Service;
-use crate::support::stores::{on_both_stores, store_url};
-use crate::support::{Workplace, client, has, postgres, signal};
+use crate::support::stores::{on_both_stores, on_postgres, store_url};
+use crate::support::{Workplace, client, complete, has, postgres, signal};
 use crate::test_size::sized;
 use crate::wait::until;
 
 /// Posts one hook for each tenant. The sink is paused meanwhile, so that its outage does not spread.
-async fn post_hooks(nodes: &[Service], source: &str, sink: &str) {
+async fn post_hooks(nodes: &[Service]) {
     let client = client();
     let control = async |action: &str| {
-        let url = format!("{}/v1/sinks/{sink}/{action}", nodes[0].admin);
+        let url = format!("{}/v1/sinks/app/{action}", nodes[0].admin);
         assert_eq!(client.post(url).send().await.unwrap().status(), 200);
     };
     control("pause").await;
     for (tenant, node) in (0..sized(25, 100)).zip(nodes.iter().cycle()) {
-        let url = node.url.replace("github", &format!("t{tenant}/{source}"));
+        let url = node.url.replace("github", &format!("t{tenant}/github"));
         assert_eq!(client.post(url).send().await.unwrap().status(), 201);
     }
     control("resume").await;
@@ -54,7 +54,6 @@ impl Endpoints {
         let notify = async move |Json(body)| ops.received.lock().unwrap().push(body);
         let router = Router::new()
             .route("/app", post(deliver))
-            .route("/down", post(async || StatusCode::INTERNAL_SERVER_ERROR))
             .route("/gone", post(async || StatusCode::GONE))
             .route("/ops", post(notify));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -63,34 +62,21 @@ impl Endpoints {
         url
     }
 
-    /// Waits for these further notifications, and requires that there are no others.
+    /// The notifications of this type and kind, except those of a problem that has spread. The speed
+    /// of the machine decides whether it spreads, and which other problems last long enough.
+    fn find(&self, event_type: &str, kind: &str) -> Vec<Value> {
+        let mut found = self.received.lock().unwrap().clone();
+        found.retain(|it| it["event_type"] == event_type && it["kind"] == kind);
+        if (event_type, kind) == ("problem.opened", "sink_down") {
+            found.retain(|it| it["id"] == it["problem_id"]);
+        }
+        found
+    }
+
     async fn expect(&self, count: usize, event_type: &str, kind: &str) -> Vec<Value> {
-        let is_news = |it: &Value| match it["kind"].as_str() {
-            // A slow machine finds the failing tenants so gradually that the problem spreads.
-            Some("sink_down") => {
-                it["event_type"] != "problem.opened" || it["id"] == it["problem_id"]
-            }
-            // There, some tenants also stay down for longer than `after` while `app` recovers.
-            Some("tenants_failing") => it["sink"] != "app",
-            _ => true,
-        };
-        let found = || {
-            self.received
-                .lock()
-                .unwrap()
-                .iter()
-                .filter(|it| is_news(it))
-                .count()
-        };
-        until(event_type, async || found() >= count).await;
-        let mut received = std::mem::take(&mut *self.received.lock().unwrap());
-        received.retain(is_news);
-        let events = received
-            .iter()
-            .map(|it| json!([it["event_type"], it["kind"]]));
-        let expected = vec![json!([event_type, kind]); count];
-        assert_eq!(Vec::from_iter(events), expected, "{received:?}");
-        received
+        let goal = format!("{count} {event_type} of {kind}");
+        until(&goal, async || self.find(event_type, kind).len() >= count).await;
+        self.find(event_type, kind)
     }
 }
 
@@ -127,13 +113,10 @@ async fn relay(database: &str, mut is_stopped: watch::Receiver<bool>) -> String 
     url.into()
 }
 
-async fn an_outage_is_reported_once_and_resolved_after_a_restart() {
+async fn a_cluster_reports_the_outages_of_a_sink_and_of_its_database() {
     let (endpoints, is_stopped) = (Arc::<Endpoints>::default(), watch::Sender::new(false));
-    let (url, mut store) = (endpoints.serve().await, store_url());
-    let is_cluster = !store.starts_with("sqlite:");
-    if is_cluster {
-        store = relay(&store, is_stopped.subscribe()).await;
-    }
+    let url = endpoints.serve().await;
+    let store = relay(&store_url(), is_stopped.subscribe()).await;
     let config = format!(
         r#"
 http = {{ ip = "127.0.0.1", port = 0, drain_delay_ms = 0 }}
@@ -141,17 +124,13 @@ admin.port = 0
 store.url = "{store}"
 dispatch.retry = {{ base_ms = 100, max_ms = 500, max_attempts = 10000 }}
 sources.github = {{ trust_url_tenant = true, sinks = ["app"] }}
-sources.shop = {{ trust_url_tenant = true, sinks = ["orders"] }}
-sources.bank = {{ trust_url_tenant = true, sinks = ["payments"] }}
 sources.rare.sinks = ["app"]
 sinks.app = {{ kind = "http", url = "{url}/app", allow_private = true }}
-sinks.orders = {{ kind = "http", url = "{url}/down", allow_private = true }}
-sinks.payments = {{ kind = "http", url = "{url}/down", allow_private = true }}
 "#
     );
     let workplace = Workplace::new(&config);
     let mut nodes = Vec::new();
-    for _ in 0..if is_cluster { 3 } else { 1 } {
+    for _ in 0..3 {
         nodes.push(Service::start(&workplace, &[]).await);
     }
     // A slow machine causes warnings of its own.
@@ -168,7 +147,7 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
     }
 
     let client = client();
-    post_hooks(&nodes, "github", "app").await;
+    post_hooks(&nodes).await;
     let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
     has(opened[0]["text"].as_str().unwrap(), "is down: app.");
 
@@ -183,51 +162,55 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
     let resolved = endpoints.expect(1, "problem.resolved", "sink_down").await;
     assert_eq!(resolved[0]["problem_id"], opened[0]["id"]);
 
-    if is_cluster {
-        // Otherwise the next leader would rightly send it again.
-        let database = postgres::connect(&store).await;
-        let unsent = "SELECT FROM dispatch.maintenance_failures WHERE error LIKE '%is_sent%'";
-        until("an empty book", async || {
-            database.query(unsent, &[]).await.unwrap().is_empty()
-        })
-        .await;
-        let mut problems = Vec::new();
-        for (stopped, event_type) in [(true, "problem.opened"), (false, "problem.resolved")] {
-            is_stopped.send_replace(stopped);
-            let received = endpoints.expect(3, event_type, "store_unavailable").await;
-            let ids = received.iter().map(|it| it["problem_id"].to_string());
-            problems.push(BTreeSet::from_iter(ids));
-            if stopped {
-                let mut posts = JoinSet::new();
-                for _ in 0..5 {
-                    posts.spawn(client.post(nodes[0].url.replace("github", "rare")).send());
-                }
-                for response in posts.join_all().await {
-                    assert_eq!(response.unwrap().status(), 503);
-                }
+    // Otherwise the next leader would rightly send it again.
+    let database = postgres::connect(&store).await;
+    let unsent = "SELECT FROM dispatch.maintenance_failures WHERE error LIKE '%is_sent%'";
+    until("an empty book", async || {
+        database.query(unsent, &[]).await.unwrap().is_empty()
+    })
+    .await;
+    let mut problems = Vec::new();
+    for (stopped, event_type) in [(true, "problem.opened"), (false, "problem.resolved")] {
+        is_stopped.send_replace(stopped);
+        let received = endpoints.expect(3, event_type, "store_unavailable").await;
+        let ids = received.iter().map(|it| it["problem_id"].to_string());
+        problems.push(BTreeSet::from_iter(ids));
+        if stopped {
+            let mut posts = JoinSet::new();
+            for _ in 0..5 {
+                posts.spawn(client.post(nodes[0].url.replace("github", "rare")).send());
+            }
+            for response in posts.join_all().await {
+                assert_eq!(response.unwrap().status(), 503);
             }
         }
-        assert_eq!((problems[0].len(), &problems[0]), (1, &problems[1]));
-        // A notification of these would arrive before those below.
-        until("the end of the alarm", async || {
-            let status: Value = get(&nodes[0], "/v1/status").await.parse().unwrap();
-            let problems = status["problems"].as_array().unwrap().iter();
-            let rejections = problems.filter(|it| it["kind"] == "rejections");
-            let found = rejections.map(|it| json!([it["level"], it["count"], it["sources"]]));
-            Value::from_iter(found) == json!([["info", 5, ["rare"]]])
-        })
-        .await;
-        let status = get(&nodes[0], "/v1/status").await;
-        assert!(!status.contains("Store maintenance"), "{status}");
     }
+    assert_eq!((problems[0].len(), &problems[0]), (1, &problems[1]));
+    until("the end of the alarm", async || {
+        let status = status(&nodes[0]).await;
+        let problems = status["problems"].as_array().unwrap().iter();
+        let rejections = problems.filter(|it| it["kind"] == "rejections");
+        let found = rejections.map(|it| json!([it["level"], it["count"], it["sources"]]));
+        Value::from_iter(found) == json!([["info", 5, ["rare"]]])
+    })
+    .await;
+    let status = status(&nodes[0]).await.to_string();
+    assert!(!status.contains("Store maintenance"), "{status}");
 
-    // One outage does not hide the next. These sinks have never delivered. At `app`, the outage would
-    // count as one of tenants until the last tenant with a recent success had failed too.
-    for (source, sink) in [("shop", "orders"), ("bank", "payments")] {
-        post_hooks(&nodes, source, sink).await;
-        let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
-        assert_eq!(opened[0]["sink"], sink);
+    for (kind, count) in [
+        ("sink_down", 1),
+        ("store_unavailable", 3),
+        ("rejections", 0),
+    ] {
+        for event_type in ["problem.opened", "problem.resolved"] {
+            let found = endpoints.find(event_type, kind);
+            assert_eq!(found.len(), count, "{found:?}");
+        }
     }
+}
+
+async fn status(node: &Service) -> Value {
+    complete(async || get(node, "/v1/sinks").await.parse::<Value>().unwrap()).await
 }
 
 async fn get(node: &Service, path: &str) -> String {
@@ -259,18 +242,12 @@ async fn a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported()
          notify = {{ sinks = ['ops', 'gone'], after = '1s' }}"
     ))
     .await;
-    let is_notified = |event_type: &str, kind: &str| {
-        let received = endpoints.received.lock().unwrap();
-        received
-            .iter()
-            .any(|it| it["event_type"] == event_type && it["kind"] == kind)
-    };
     // In a cluster, this node is not the one that notifies.
     let node = nodes.last().unwrap();
     workplace.write("dispatcher.toml", &format!("{config}surprise = 1"));
     signal(&node.child, "-HUP");
     for kind in ["reload_failed", "notification_failing"] {
-        until(kind, async || is_notified("problem.opened", kind)).await;
+        endpoints.expect(1, "problem.opened", kind).await;
     }
     has(&get(node, "/v1/status").await, "surprise");
     until("the gauge", async || {
@@ -289,14 +266,12 @@ async fn a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported()
         &config.replace("port = 0 }", "port = 0, max_body_bytes = 9999 }"),
     );
     signal(&nodes.last().unwrap().child, "-HUP");
-    until("the end", async || {
-        is_notified("problem.resolved", "reload_failed")
-    })
-    .await;
-    until("a restart", async || {
-        is_notified("problem.opened", "restart_required")
-    })
-    .await;
+    endpoints
+        .expect(1, "problem.resolved", "reload_failed")
+        .await;
+    endpoints
+        .expect(1, "problem.opened", "restart_required")
+        .await;
 }
 
 async fn every_node_knows_the_age_of_a_strictly_ordered_lane() {
@@ -317,9 +292,16 @@ async fn every_node_knows_the_age_of_a_strictly_ordered_lane() {
         client.post(&nodes[0].url).send().await.unwrap();
     }
 
-    sleep(Duration::from_millis(1_500)).await;
+    let posted_at = status(&nodes[0]).await["at"].as_i64().unwrap();
+    for node in &nodes {
+        until("the node counts every hook, and all are old", async || {
+            let status = status(node).await;
+            status["waiting"] == 40 && status["at"].as_i64() >= Some(posted_at + 1_500)
+        })
+        .await;
+    }
     for node in nodes.iter().cycle().take(30) {
-        let sink: Value = serde_json::from_str(&get(node, "/v1/sinks/app").await).unwrap();
+        let sink = status(node).await["sinks"][0].take();
         assert!(sink["oldest_due_ms"].as_i64() >= Some(1_000), "{sink}");
         responses.add_permits(1);
         sleep(Duration::from_millis(30)).await;
@@ -328,7 +310,9 @@ async fn every_node_knows_the_age_of_a_strictly_ordered_lane() {
 
 on_both_stores!(
     flavor = "multi_thread";
-    an_outage_is_reported_once_and_resolved_after_a_restart,
     a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported,
+);
+on_postgres!(
+    a_cluster_reports_the_outages_of_a_sink_and_of_its_database,
     every_node_knows_the_age_of_a_strictly_ordered_lane,
 );

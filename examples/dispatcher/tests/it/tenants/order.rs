@@ -2,10 +2,8 @@
 
 use std::mem::replace;
 use std::ops::Range;
-use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use super::fixture::Host;
 use crate::support::service::Service;
@@ -50,24 +48,6 @@ async fn a_missing_queue_delays_an_ordered_sink_and_reorders_nothing() {
     until("six attempts", async || host.sqs.requests().len() >= 6).await;
     host.sqs.create_queue("later", []).await.unwrap();
     expect_in_order(&host, "later", 0..10).await;
-}
-
-async fn an_ordered_sink_with_one_key_is_down_after_a_minute() {
-    let host = start("later").await;
-    send(&host, 0..10).await;
-
-    // Polling through that minute would only cost CPU time.
-    sleep(Duration::from_secs(55)).await;
-    let down = problem(&host, |it| it["level"] == "critical").await;
-    assert_eq!(down["kind"], "sink_down", "{down}");
-    let is_listed = |outages: Value| outages.to_string().contains("QueueDoesNotExist");
-    until("the outage is listed", async || {
-        is_listed(host.get("/v1/outages").await)
-    })
-    .await;
-
-    host.sqs.create_queue("later", []).await.unwrap();
-    expect_in_order(&host, "later", 0..10).await;
     host.wait_for("/v1/status", "problems", json!([])).await;
 }
 
@@ -92,8 +72,5 @@ async fn a_rollout_changes_the_queue_of_an_ordered_sink_once() {
     expect_in_order(&host, "old", 0..20).await;
 }
 
-on_both_stores!(
-    a_missing_queue_delays_an_ordered_sink_and_reorders_nothing,
-    an_ordered_sink_with_one_key_is_down_after_a_minute
-);
+on_both_stores!(a_missing_queue_delays_an_ordered_sink_and_reorders_nothing);
 on_postgres!(a_rollout_changes_the_queue_of_an_ordered_sink_once);

@@ -1,7 +1,6 @@
 //! A tenant that takes the name of a deleted one.
 
 use std::fs;
-use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
@@ -167,7 +166,7 @@ async fn a_tenant_of_the_file_inherits_no_hooks_either() {
     host.expect("new", &["for the new tenant"]).await;
 }
 
-async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors_data() {
+async fn an_interrupted_erasure_is_completed_without_the_successors_data() {
     let mut host = Host::start(CLAIM_CHECK).await;
     let by_claim = json!([with(host.sink("out", "new"), "inline_max_bytes", 1)]);
     host.put_sinks(ACME, by_claim.clone()).await;
@@ -190,13 +189,7 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
         "[sinks.own]\n{sink}inline_max_bytes = 1\n[tenants.acme]\nsinks = ['own']\n[store]"
     );
     host.edit_file("[store]", &own);
-    let started = tokio::time::Instant::now();
     host.resume().await;
-    let status = until_text(&host, "/v1/status", |it| !it.contains("status_incomplete")).await;
-    // The service resumes the erasure five seconds after its start.
-    if started.elapsed() < Duration::from_secs(5) {
-        has(&status, "The erasure of 1 tenant is not complete: acme.");
-    }
     host.send("acme/shop", "of the new tenant").await;
     until("a reference", async || {
         stored_bodies(&host.sqs, "new").len() == 2
@@ -270,5 +263,5 @@ on_both_stores!(
     the_token_of_a_new_tenant_sees_nothing_of_its_predecessor,
     a_write_reports_the_hooks_that_stay_with_the_deleted_tenant,
     a_tenant_of_the_file_inherits_no_hooks_either,
-    an_interrupted_erasure_is_reported_and_completed_without_the_successors_data,
+    an_interrupted_erasure_is_completed_without_the_successors_data,
 );

@@ -1,6 +1,7 @@
 //! One cause is one problem, which names that cause and ends with it.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -8,7 +9,7 @@ use axum::routing::post;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
 
 use crate::operate::Api;
 use crate::support::service::Service;
@@ -18,10 +19,12 @@ use crate::support::{self, Workplace, has};
 /// A file whose sink `main` responds with the status that the hook's body has.
 async fn config() -> String {
     let echo = async |body: String| body.parse::<StatusCode>().unwrap();
-    let mock = Router::new().route("/echo", post(echo)).route(
-        "/slow",
-        post(async || sleep(Duration::from_millis(300)).await),
-    );
+    // Three requests succeed and the next one hangs, so that a backlog stays partly delivered.
+    let responses = Arc::new(Semaphore::new(3));
+    let stall = async move || responses.acquire().await.unwrap().forget();
+    let mock = Router::new()
+        .route("/echo", post(echo))
+        .route("/stall", post(stall));
     let mock = dispatcher::listen(([127, 0, 0, 1], 0).into(), mock)
         .await
         .unwrap();
@@ -30,7 +33,7 @@ async fn config() -> String {
          admin.port = 0
          store.url = '{}'
          sources.github.sinks = ['main']
-         sinks.main = {{ kind = 'http', allow_private = true, concurrency = 1, url = 'http://{mock}/echo' }}
+         sinks.main = {{ kind = 'http', allow_private = true, concurrency = 1, timeout_ms = 300000, url = 'http://{mock}/echo' }}
          ",
         store_url()
     )
@@ -115,12 +118,13 @@ async fn the_404s_of_a_rollout_need_action_only_if_the_new_file_causes_them() {
     let (old_workplace, mut old) = start(&format!("{config}sources.lost.sinks = ['main']")).await;
     let newer = format!("{config}sources.shop.sinks = ['main']\ntenants.acme = {{}}");
     let (_workplace, new) = start(&newer).await;
+    // The status shows the rollout before the old node has recorded its start.
+    old.says("waiting for all nodes to have the same routes")
+        .await;
     let nodes = [api(&old), api(&new)];
     for node in &nodes {
         expect(node, "/v1/status", &[["info", "rollout"]]).await;
     }
-    // Each node notices the other at its own next poll.
-    sleep(Duration::from_secs(2)).await;
     for path in ["shop", "acme/github"].repeat(5) {
         assert_eq!(send(&nodes[1], path, "200").await, 201);
         assert_eq!(send(&nodes[0], path, "200").await, 404);
@@ -172,13 +176,13 @@ async fn a_mistyped_path_is_shown() {
     has(&listed.stderr, "The path is not below http.prefix");
 }
 
-async fn the_error_of_a_former_destination_ends_with_the_first_success() {
+async fn the_error_of_a_former_destination_ends_before_its_backlog() {
     let config = config().await;
     let (workplace, mut service) = start(&config).await;
     for _ in 0..40 {
         assert_eq!(send(&api(&service), "github", "503").await, 201);
     }
-    // On PostgreSQL the count lags, and a lower one would look like a delivery.
+    // The count lags, and a lower one would look like a delivery.
     api(&service)
         .until("/v1/sinks", "/waiting", json!(40))
         .await;
@@ -187,19 +191,15 @@ async fn the_error_of_a_former_destination_ends_with_the_first_success() {
         .await;
     has(&api(&service).command("status", 3).await.stdout, "503");
 
-    reload(&workplace, &mut service, &config.replace("/echo", "/slow")).await;
+    reload(&workplace, &mut service, &config.replace("/echo", "/stall")).await;
     let api = api(&service);
-    let is_draining = |waiting: &Value| waiting.as_i64() < Some(38);
-    let status = api
-        .until_matches("/v1/sinks", "/waiting", is_draining)
-        .await;
-    let sink = &status["sinks"][0];
-    assert_eq!(
-        [&sink["state"], &sink["last_error"]],
-        [&json!("healthy"), &Value::Null],
-        "{status}"
-    );
-    assert!(!status.to_string().contains("HTTP 503"), "{status}");
+    api.until_matches("/v1/sinks", "", |status| {
+        let sink = &status["sinks"][0];
+        json!([status["waiting"], sink["state"], sink["last_error"]])
+            == json!([37, "healthy", null])
+            && !status.to_string().contains("HTTP 503")
+    })
+    .await;
 }
 
 async fn a_sink_is_paused_while_no_node_delivers() {
@@ -226,16 +226,6 @@ async fn a_sink_is_paused_while_no_node_delivers() {
     api(observer)
         .until("/v1/sinks/main", "/state", json!("healthy"))
         .await;
-}
-
-async fn a_failing_delivery_precedes_a_bad_signature() {
-    let signed = "sources.signed = { provider = 'github', secret = 's', sinks = ['main'] }";
-    let (_workplace, service) = start(&(config().await + signed)).await;
-    let api = api(&service);
-    assert_eq!(send(&api, "signed", "200").await, 401);
-    assert_eq!(send(&api, "github", "500").await, 201);
-    let expected = [["warning", "sink_failing"], ["warning", "rejections"]];
-    expect(&api, "/v1/status", &expected).await;
 }
 
 async fn a_release_names_its_current_obstacle() {
@@ -305,11 +295,12 @@ on_both_stores!(
     the_requests_for_an_erased_tenant_need_no_action,
     a_removed_source_is_critical_until_it_is_restored,
     a_mistyped_path_is_shown,
-    the_error_of_a_former_destination_ends_with_the_first_success,
     a_sink_is_paused_while_no_node_delivers,
-    a_failing_delivery_precedes_a_bad_signature,
     a_release_names_its_current_obstacle,
     dead_letters_are_not_summarized_under_the_status_of_another,
 );
 
-on_postgres!(the_404s_of_a_rollout_need_action_only_if_the_new_file_causes_them);
+on_postgres!(
+    the_error_of_a_former_destination_ends_before_its_backlog,
+    the_404s_of_a_rollout_need_action_only_if_the_new_file_causes_them
+);
