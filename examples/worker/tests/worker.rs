@@ -393,8 +393,7 @@ async fn what_cannot_be_written_stops_the_worker_and_stays_in_the_queue() {
             true => place.configure_print(),
             false => place.configure("echo >> handled", ""),
         }
-        // A stopping worker hides what it releases for two seconds if a receive is open, so such a
-        // receive must last longer. Fast ones could also empty the queue before the first write.
+        // Fast receives could empty the queue before the first write.
         let slow = Fault::delay_before_storing(4 * SECOND).after(1).always();
         place.server.fault(Operation::ReceiveMessage, slow);
 
@@ -407,6 +406,8 @@ async fn what_cannot_be_written_stops_the_worker_and_stays_in_the_queue() {
             false => place.read("handled").lines().count(),
         };
         assert!(handled < HOOKS);
+        // A stopping worker hides what it releases for two seconds if a receive is open.
+        place.server.clock().advance(2 * SECOND);
         let stored = place.stored();
         assert_eq!(stored.len(), HOOKS - handled);
         assert!(stored.iter().all(|m| m.visibility == Visibility::Visible));
