@@ -31,6 +31,11 @@
 //! addition, `server.close_idle_after` closes idle connections, and `server.set_date_header`
 //! changes the `Date` header.
 //!
+//! # Realistic mode
+//!
+//! By default, responses are full and ordered, and counts are exact. SQS promises none of this.
+//! [`SqsServerBuilder::realistic`] makes the server fail a program that relies on it.
+//!
 //! # Development mode
 //!
 //! The server is strict by default, so that a test notices a misconfigured client. To use it as a
@@ -70,9 +75,10 @@
 //! - It has no permissions, lists of dead-letter sources, message moves, fair queues, other
 //!   accounts, or separate queues per region. It stores policies and encryption settings, but they
 //!   have no effect.
-//! - It has no throughput limits, and throttles only when you inject a fault.
-//! - Its counts are exact, its attributes change at once, and its standard queues never reorder,
-//!   duplicate or hide messages. A client cannot rely on any of this with SQS.
+//! - Outside the realistic mode, it throttles only when you inject a fault, and its counts are
+//!   exact. Its standard queues then never reorder, duplicate or hide messages, or return fewer
+//!   than they could.
+//! - Its attributes change at once.
 //! - It does not check the format of trace headers, or model messages that a disconnected client
 //!   receives.
 //!
@@ -109,6 +115,7 @@ mod query_protocol;
 mod queue;
 mod queue_attributes;
 mod queue_url;
+mod realism;
 mod record;
 mod server;
 mod service;

@@ -11,6 +11,8 @@ use super::clock::Timestamp;
 use super::limits::{DEDUPLICATION_WINDOW, VISIBILITY};
 use super::message::{Receipt, StoredMessage, Visibility};
 use super::queue_attributes::QueueAttributes;
+use super::realism::{LARGE_BACKLOG, Realism, Treatment};
+use super::record::Operation;
 use super::tags::Tags;
 
 #[derive(Debug)]
@@ -27,6 +29,7 @@ pub(crate) struct Queue {
     pub(crate) modified_at: Timestamp,
     pub(crate) purged_at: Option<Timestamp>,
     pub(crate) sent: DeduplicationCache,
+    pub(crate) realism: Realism,
     attempts: HashMap<String, Attempt>,
     /// The messages, by arrival number.
     messages: BTreeMap<u64, StoredMessage>,
@@ -38,8 +41,18 @@ pub(crate) struct Queue {
     schedule: BTreeSet<(Timestamp, u64)>,
     /// Arrival numbers by message group. Only FIFO queues use this.
     groups: BTreeMap<String, BTreeSet<u64>>,
+    /// The entries of `delivery_order` that are the oldest message of their group.
+    group_heads: BTreeMap<u64, u64>,
     /// The earliest time at which a message can exceed the retention period.
     next_expiry: Timestamp,
+}
+
+/// The number of messages in each state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) visible: usize,
+    pub(crate) delayed: usize,
+    pub(crate) in_flight: usize,
 }
 
 /// The result of a receive that had an attempt id.
@@ -110,7 +123,13 @@ impl DeduplicationCache {
 }
 
 impl Queue {
-    pub(crate) fn new(uid: u64, attributes: QueueAttributes, tags: Tags, now: Timestamp) -> Self {
+    pub(crate) fn new(
+        uid: u64,
+        attributes: QueueAttributes,
+        tags: Tags,
+        realism: Realism,
+        now: Timestamp,
+    ) -> Self {
         Self {
             uid,
             is_fifo: attributes.is_fifo(),
@@ -121,12 +140,14 @@ impl Queue {
             modified_at: now,
             purged_at: None,
             sent: DeduplicationCache::default(),
+            realism,
             attempts: HashMap::new(),
             messages: BTreeMap::new(),
             delivery_order: BTreeMap::new(),
             next_position: 0,
             schedule: BTreeSet::new(),
             groups: BTreeMap::new(),
+            group_heads: BTreeMap::new(),
             next_expiry: Timestamp::MAX,
         }
     }
@@ -148,6 +169,9 @@ impl Queue {
             && let Some(group) = &message.group_id
         {
             let group = self.groups.entry(group.clone()).or_default();
+            if group.is_empty() {
+                self.group_heads.insert(arrival, arrival);
+            }
             group.insert(arrival);
         }
         let expiry = message.retained_from.plus(self.retention());
@@ -163,7 +187,12 @@ impl Queue {
             && let Some(members) = self.groups.get_mut(group)
         {
             members.remove(&arrival);
-            if members.is_empty() {
+            self.group_heads.remove(&message.position(arrival));
+            if let Some(&oldest) = members.first()
+                && let Some(head) = self.messages.get(&oldest)
+            {
+                self.group_heads.insert(head.position(oldest), oldest);
+            } else {
                 self.groups.remove(group);
             }
         }
@@ -176,6 +205,7 @@ impl Queue {
         self.delivery_order.clear();
         self.schedule.clear();
         self.groups.clear();
+        self.group_heads.clear();
         self.attempts.clear();
         self.sent = DeduplicationCache::default();
         self.next_expiry = Timestamp::MAX;
@@ -228,7 +258,43 @@ impl Queue {
         next.map_or(Timestamp::MAX, |(at, _)| *at)
     }
 
-    pub(crate) fn in_flight(&self, now: Timestamp) -> usize {
+    /// Prepares for a request in the realistic mode. Fails if the request exceeds the quota.
+    pub(crate) fn admit(
+        &mut self,
+        operation: Operation,
+        now: Timestamp,
+    ) -> Result<(), ServiceError> {
+        if self.realism.needs_counts(now) {
+            let counts = self.counts(now);
+            self.realism.set_counts(counts, now);
+        }
+
+        if self.attributes.is("FifoThroughputLimit", "perQueue") {
+            self.realism.use_quota(operation, now)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn counts(&self, now: Timestamp) -> Counts {
+        let hidden = self.hidden(now).count();
+        let in_flight = self.in_flight(now);
+        Counts {
+            visible: self.messages.len() - hidden,
+            delayed: hidden - in_flight,
+            in_flight,
+        }
+    }
+
+    /// Returns how many of `wanted` messages a receive may take within the in-flight `limit`.
+    pub(crate) fn room_in_flight(&self, wanted: usize, limit: usize, now: Timestamp) -> usize {
+        // Counting is slow, and the limit is rarely near.
+        if self.messages.len() < limit {
+            return wanted;
+        }
+        wanted.min(limit.saturating_sub(self.in_flight(now)))
+    }
+
+    fn in_flight(&self, now: Timestamp) -> usize {
         let hidden = self.hidden(now);
         hidden
             .filter_map(|(_, arrival)| self.messages.get(arrival))
@@ -248,12 +314,10 @@ impl Queue {
         if !self.is_fifo {
             return Box::new(self.delivery_order.values().copied().filter(is_visible));
         }
-        let mut groups: Vec<&BTreeSet<u64>> = self.groups.values().collect();
-        groups.sort_by_cached_key(|members| {
-            let oldest = *members.first()?;
-            Some(self.messages.get(&oldest)?.position(oldest))
+        let groups = self.group_heads.values().filter_map(move |head| {
+            let group = self.messages.get(head)?.group_id.as_ref()?;
+            self.groups.get(group)
         });
-        let groups = groups.into_iter();
         Box::new(groups.flat_map(move |members| members.iter().copied().take_while(is_visible)))
     }
 
@@ -264,11 +328,29 @@ impl Queue {
         receive: u64,
         maximum: usize,
         max_receives: Option<u64>,
+        treatment: Treatment,
         now: Timestamp,
         visibility: Duration,
     ) -> (Vec<ReceiptHandle>, Vec<StoredMessage>) {
+        let visible = self.schedule.range(..=(now, u64::MAX));
+        if visible.clone().next().is_none() {
+            return (Vec::new(), Vec::new());
+        }
+
+        let is_sampled = treatment == Treatment::Realistic && !self.is_fifo;
+        let mut maximum = maximum;
+        let mut shuffled = Vec::new();
+        if is_sampled {
+            let backlog = visible.take(LARGE_BACKLOG).count();
+            maximum = self.realism.response_size(maximum, backlog);
+            // Only the front of the queue is shuffled, so that no message starves.
+            shuffled.extend(self.deliverable(now).take(backlog.min(2 * maximum + 1)));
+            self.realism.shuffle(&mut shuffled);
+        }
+
+        let rest = self.deliverable(now).skip(shuffled.len());
         let (mut received, mut exhausted) = (Vec::new(), Vec::new());
-        for arrival in self.deliverable(now) {
+        for arrival in shuffled.into_iter().chain(rest) {
             if received.len() == maximum {
                 break;
             }
@@ -286,11 +368,21 @@ impl Queue {
             .collect();
 
         let received = received.into_iter().map(|arrival| {
+            if is_sampled && self.realism.draws_duplicate() {
+                self.duplicate(arrival);
+            }
             if let Some(message) = self.messages.get_mut(&arrival) {
                 let position = self.next_position;
                 self.next_position += 1;
                 self.delivery_order.remove(&message.position(arrival));
                 self.delivery_order.insert(position, arrival);
+                if self
+                    .group_heads
+                    .remove(&message.position(arrival))
+                    .is_some()
+                {
+                    self.group_heads.insert(position, arrival);
+                }
                 message.receive_count = message.receive_count.saturating_add(1);
                 message.first_received_at.get_or_insert(now);
                 message.receipt = Some(Receipt {
@@ -308,6 +400,14 @@ impl Queue {
             }
         });
         (received.collect(), exhausted)
+    }
+
+    /// Stores a copy of a message, which is received and deleted independently.
+    fn duplicate(&mut self, arrival: u64) {
+        if let Some(mut copy) = self.messages.get(&arrival).cloned() {
+            copy.receipt = None;
+            self.push(copy);
+        }
     }
 
     /// Stores the result of a receive that had an attempt id.

@@ -22,6 +22,7 @@ use super::message::PeekedMessage;
 use super::mode::Mode;
 use super::operations::{self, Call};
 use super::queue_url::{Caller, Site};
+use super::realism::Treatment;
 use super::record::{Operation, RecordLimit, RecordedRequest, RequestLog};
 use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
@@ -103,7 +104,7 @@ impl SqsServer {
     }
 
     /// Executes an operation directly, without HTTP, signature verification, faults or recording.
-    /// An operation without a response body returns null.
+    /// The realistic mode does not apply to it. An operation without a response body returns null.
     ///
     /// # Errors
     ///
@@ -125,6 +126,7 @@ impl SqsServer {
             caller: Caller::default(),
             trace_id: None,
             path_queue: None,
+            treatment: Treatment::Exact,
         };
         operations::run(&self.shared, operation, call, request).await
     }
@@ -315,6 +317,7 @@ pub struct SqsServerBuilder {
     account: String,
     verify_signatures: bool,
     mode: Mode,
+    realistic_seed: Option<u64>,
     clock: Option<Clock>,
     in_flight_limit: usize,
     batch_limit: usize,
@@ -330,6 +333,7 @@ impl SqsServerBuilder {
             account: "000000000000".into(),
             verify_signatures: true,
             mode: Mode::Strict,
+            realistic_seed: None,
             clock: None,
             in_flight_limit: MAX_IN_FLIGHT,
             batch_limit: MAX_MESSAGE_BYTES,
@@ -396,6 +400,30 @@ impl SqsServerBuilder {
         self
     }
 
+    /// Enables the realistic mode, which fails a program that assumes more than SQS promises. The
+    /// same seed and the same sequence of requests give the same choices.
+    ///
+    /// | Behavior | Evidence | Rate |
+    /// |---|---|---|
+    /// | A standard queue returns fewer messages than it could | Recorded on AWS, and documented | Usually one message from a tiny queue, as recorded. Mostly full from 1,000 visible messages on; the rates for larger queues and for long polls are guesses |
+    /// | A standard queue reorders messages | Recorded, and documented | Half of neighboring messages; 37% were recorded |
+    /// | A standard queue delivers a message again, even if it is in flight or deleted | Documented | A guess: 1 in 1,000 deliveries |
+    /// | A standard queue with messages returns none | Documented | A guess: 1 in 500 receives that wait for at most two seconds |
+    /// | The results of a batch are reordered | Recorded for deletes and visibility changes; a guess for sends | Every batch is shuffled |
+    /// | In a batch, a visibility change of a deleted message fails with `ReceiptHandleIsInvalid` | Recorded | Always |
+    /// | Message counts lag | Documented | A guess: up to one second. SQS can take a minute or more |
+    /// | A FIFO queue throttles each action on messages | Documented for sends, receives and deletes | 300 requests per second, as documented. The burst of 300 is a guess |
+    ///
+    /// The rates may change between releases. High throughput mode lifts the quota: set the queue's
+    /// `DeduplicationScope` to `messageGroup` and its `FifoThroughputLimit` to `perMessageGroupId`.
+    ///
+    /// Only HTTP requests are affected. [`SqsServer::call`] and [`SqsServer::messages`] stay exact
+    /// and use no quota. They show a duplicate as a second message with the same id.
+    pub const fn realistic(mut self, seed: u64) -> Self {
+        self.realistic_seed = Some(seed);
+        self
+    }
+
     /// Sets the server's clock. The default is a new clock that starts at the system time.
     pub fn clock(mut self, clock: Clock) -> Self {
         self.clock = Some(clock);
@@ -436,11 +464,16 @@ impl SqsServerBuilder {
             region: self.region,
             mode: self.mode,
         };
-        let state = State::new(site.clone(), self.in_flight_limit, self.batch_limit);
+        let seed = self.realistic_seed.unwrap_or_default();
+        let state = State::new(site.clone(), self.in_flight_limit, self.batch_limit, seed);
         let shared = Arc::new(Shared {
             site,
             clock: self.clock.unwrap_or_else(Clock::system),
             verify_signatures: self.verify_signatures,
+            treatment: match self.realistic_seed {
+                Some(_) => Treatment::Realistic,
+                None => Treatment::Exact,
+            },
             state: Mutex::new(state),
             changes: watch::Sender::new(()),
             credentials: Mutex::new(self.credentials),

@@ -282,6 +282,7 @@ impl Exchange {
             caller,
             trace_id: text(&self.head.headers, "x-amzn-trace-id"),
             path_queue,
+            treatment: shared.treatment,
         };
         // If the faults removed every entry, skip the operation, which would reject an empty batch.
         let is_empty = request

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::clock::{Clock, Timestamp};
 use super::fault::FaultList;
 use super::queue_url::Site;
+use super::realism::Treatment;
 use super::record::RequestLog;
 use super::signature::Credentials;
 use super::state::State;
@@ -17,6 +18,8 @@ pub(crate) struct Shared {
     pub(crate) site: Site,
     pub(crate) clock: Clock,
     pub(crate) verify_signatures: bool,
+    /// The treatment of HTTP requests.
+    pub(crate) treatment: Treatment,
     pub(crate) state: Mutex<State>,
     /// Wakes waiting receives, so that they check their queues again.
     pub(crate) changes: watch::Sender<()>,

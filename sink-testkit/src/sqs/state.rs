@@ -10,6 +10,7 @@ use super::message::StoredMessage;
 use super::queue::{Queue, ReceiptHandle, bad_handle};
 use super::queue_attributes::QueueAttributes;
 use super::queue_url::Site;
+use super::realism::{Realism, Treatment};
 use super::tags::Tags;
 
 #[derive(Debug)]
@@ -23,10 +24,12 @@ pub(crate) struct State {
     deleted: HashMap<String, Timestamp>,
     handle_key: u64,
     last_number: u64,
+    /// Seeds the realistic mode of each queue.
+    random: fastrand::Rng,
 }
 
 impl State {
-    pub(crate) fn new(site: Site, in_flight_limit: usize, batch_limit: usize) -> Self {
+    pub(crate) fn new(site: Site, in_flight_limit: usize, batch_limit: usize, seed: u64) -> Self {
         Self {
             site,
             queues: BTreeMap::new(),
@@ -35,6 +38,7 @@ impl State {
             deleted: HashMap::new(),
             handle_key: fastrand::u64(..),
             last_number: 0,
+            random: fastrand::Rng::with_seed(seed),
         }
     }
 
@@ -52,7 +56,8 @@ impl State {
         tags: Tags,
         now: Timestamp,
     ) {
-        let queue = Queue::new(self.next_number(), attributes, tags, now);
+        let realism = Realism::new(self.random.fork());
+        let queue = Queue::new(self.next_number(), attributes, tags, realism, now);
         self.queues.insert(name.to_owned(), queue);
     }
 
@@ -127,6 +132,7 @@ impl State {
         maximum: usize,
         visibility: Duration,
         attempt_id: Option<&str>,
+        treatment: Treatment,
         now: Timestamp,
     ) -> Result<Vec<(String, StoredMessage)>, ServiceError> {
         let number = self.next_number();
@@ -148,14 +154,15 @@ impl State {
         let (handles, exhausted) = match repeated {
             Some(handles) => (handles, Vec::new()),
             None => {
-                let maximum = maximum.min(limit.saturating_sub(queue.in_flight(now)));
+                let maximum = queue.room_in_flight(maximum, limit, now);
                 if maximum == 0 {
                     return Err(ServiceError::new(
                         ErrorCode::OverLimit,
                         "the queue has too many messages in flight",
                     ));
                 }
-                let received = queue.receive(number, maximum, max_receives, now, visibility);
+                let received =
+                    queue.receive(number, maximum, max_receives, treatment, now, visibility);
                 if let Some(id) = attempt_id
                     && !received.0.is_empty()
                 {

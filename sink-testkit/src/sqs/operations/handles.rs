@@ -9,6 +9,8 @@ use super::batch::{Batch, execute_entries};
 use super::{Call, Output, Request};
 use crate::sqs::answer::{ServiceError, missing_parameter};
 use crate::sqs::limits::{VISIBILITY, in_range};
+use crate::sqs::queue::bad_handle;
+use crate::sqs::realism::Treatment;
 use crate::sqs::state::State;
 
 #[derive(Deserialize)]
@@ -38,7 +40,7 @@ pub(super) fn change_visibility_batch(
     call: Call<'_>,
     request: Request,
 ) -> Output {
-    batch(state, call, request, change_message_visibility)
+    batch(state, call, request, change_entry_visibility)
 }
 
 fn one(state: &mut State, call: Call<'_>, request: Request, work: Work) -> Output {
@@ -76,6 +78,23 @@ fn delete_message(
 ) -> Result<(), ServiceError> {
     let handle = state.handle(queue, handle.text()?)?;
     state.queue(queue, call.now)?.delete(handle, call.now)
+}
+
+/// SQS reports a deleted message with a different code in a batch than in a single request.
+fn change_entry_visibility(
+    state: &mut State,
+    call: Call<'_>,
+    queue: &str,
+    handle: &Handle,
+) -> Result<(), ServiceError> {
+    let changed = change_message_visibility(state, call, queue, handle);
+    if changed.is_err()
+        && call.treatment == Treatment::Realistic
+        && state.message_body(queue, handle.text()?).is_none()
+    {
+        return Err(bad_handle());
+    }
+    changed
 }
 
 fn change_message_visibility(

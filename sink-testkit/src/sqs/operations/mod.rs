@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 use super::answer::{ErrorCode, ServiceError, queue_does_not_exist};
 use super::clock::Timestamp;
 use super::queue_url::Caller;
+use super::realism::Treatment;
 use super::record::Operation;
 use super::shared::Shared;
 use super::state::State;
@@ -40,9 +41,38 @@ pub(crate) struct Call<'a> {
     pub(crate) trace_id: Option<&'a str>,
     /// The queue that the request's path names, or `None` if the path is `/`.
     pub(crate) path_queue: Option<&'a str>,
+    pub(crate) treatment: Treatment,
 }
 
 pub(crate) async fn run(
+    shared: &Shared,
+    operation: Operation,
+    call: Call<'_>,
+    request: Request,
+) -> Output {
+    let url = request.get("QueueUrl").and_then(Value::as_str);
+    let url = url.filter(|_| call.treatment == Treatment::Realistic);
+    let name = url.and_then(|url| shared.site.name_in_url(url, call.caller.host).ok());
+    let Some(name) = name.map(str::to_owned) else {
+        return execute(shared, operation, call, request).await;
+    };
+
+    if let Ok(queue) = shared.state().queue(&name, call.now) {
+        queue.admit(operation, call.now)?;
+    }
+    let mut output = execute(shared, operation, call, request).await?;
+
+    for list in ["Successful", "Failed"] {
+        if let Some(Value::Array(results)) = output.get_mut(list)
+            && let Some(queue) = shared.state().queues.get_mut(&name)
+        {
+            queue.realism.shuffle(results);
+        }
+    }
+    Ok(output)
+}
+
+async fn execute(
     shared: &Shared,
     operation: Operation,
     call: Call<'_>,

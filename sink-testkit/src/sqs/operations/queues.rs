@@ -14,9 +14,9 @@ use crate::sqs::answer::{
 };
 use crate::sqs::clock::Timestamp;
 use crate::sqs::limits::{COOL_DOWN, FIFO_SUFFIX, in_range, is_queue_name};
-use crate::sqs::message::Visibility;
 use crate::sqs::mode::Mode;
 use crate::sqs::queue_attributes::{QueueAttributes, bad_name, is_known};
+use crate::sqs::realism::Treatment;
 use crate::sqs::state::State;
 use crate::sqs::tags::{Tags, WireTags};
 
@@ -198,20 +198,19 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
 
     let arn = state.site.queue_arn(&name, call.caller);
     let queue = state.queue(&name, call.now)?;
-    let count = |visibility| {
-        let messages = queue.messages();
-        let counted = messages.filter(|message| message.visibility(call.now) == visibility);
-        counted.count().to_string()
+    let counts = match call.treatment {
+        Treatment::Exact => queue.counts(call.now),
+        Treatment::Realistic => queue.realism.counts(),
     };
     let computed = [
-        ("ApproximateNumberOfMessages", count(Visibility::Visible)),
+        ("ApproximateNumberOfMessages", counts.visible.to_string()),
         (
             "ApproximateNumberOfMessagesDelayed",
-            count(Visibility::Delayed),
+            counts.delayed.to_string(),
         ),
         (
             "ApproximateNumberOfMessagesNotVisible",
-            count(Visibility::InFlight),
+            counts.in_flight.to_string(),
         ),
         ("CreatedTimestamp", queue.created_at.seconds().to_string()),
         (

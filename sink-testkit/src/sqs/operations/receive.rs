@@ -12,6 +12,7 @@ use crate::sqs::message::StoredMessage;
 use crate::sqs::message_attributes;
 use crate::sqs::queue_attributes;
 use crate::sqs::queue_url::{Caller, Site};
+use crate::sqs::realism::Treatment;
 use crate::sqs::shared::Shared;
 
 #[derive(Deserialize)]
@@ -56,6 +57,16 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
     };
 
     let deadline = call.now.plus(wait);
+    let is_falsely_empty = call.treatment == Treatment::Realistic && !is_fifo && {
+        let state = &mut *shared.state();
+        let queue = state.queue(&name, call.now)?;
+        queue.realism.draws_empty_response(wait)
+    };
+    if is_falsely_empty {
+        shared.clock.sleep_until(deadline).await;
+        return Ok(json!({}));
+    }
+
     let mut changes = shared.changes.subscribe();
     loop {
         changes.mark_unchanged();
@@ -71,6 +82,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
                 usize::try_from(count).unwrap_or(1),
                 visibility.map_or(default, Duration::from_secs),
                 input.receive_request_attempt_id.as_deref(),
+                call.treatment,
                 now,
             );
             let next_visible = state.queue(&name, now)?.next_visible(now);
