@@ -14,6 +14,7 @@ mod fifo_order;
 mod framing;
 mod messages;
 mod queues;
+mod realistic;
 mod redrive;
 mod support;
 mod tags;
