@@ -112,6 +112,15 @@ impl Context<'_> {
     /// Builds a sink that delivers to this destination.
     pub(super) fn producer_to(&self, destination: Destination) -> Checked<Producer<'_>> {
         let options = self.fixture.options(&destination);
+        self.producer_with(destination, options)
+    }
+
+    /// Like [`Context::producer_to`], but with these options.
+    pub(super) fn producer_with(
+        &self,
+        destination: Destination,
+        options: Value,
+    ) -> Checked<Producer<'_>> {
         let sink = self.built(&options)?.sink;
         Ok(Producer {
             context: self,

@@ -1,20 +1,21 @@
 //! Cases for unusual responses: throttles, timeouts, malformed responses and proxy errors.
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use dispatch_api::retry::RETRY_AFTER_CEILING;
 use dispatch_api::{DeliveryContext, ErrorClass, SinkError};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::helpers::{check_retried, check_unknown, ends_by, printed};
 use super::histories::{self, End, Held, Limits, Step, Target};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::observe::{ECHO_MARKER, Observer};
-use crate::conformance::producer::failed;
+use crate::conformance::producer::{failed, succeeded};
 use crate::conformance::scan::absent;
 use crate::conformance::{
-    Capability, Case, Checked, Failure, Fault, FaultKind, Garbage, Operation, check, check_eq,
+    Capability, Case, Checked, Failure, Fault, FaultKind, Garbage, Hold, Operation, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -35,6 +36,12 @@ pub(super) const CASES: &[Case] = &[
          outcome Unknown"
     )
     .needs_faults(Operation::Send, &[FaultKind::Silence]),
+    case!(
+        each_sink_has_its_own_timeout,
+        "a sink does not inherit the shorter timeout of an earlier sink with the same server"
+    )
+    .needs(&[Capability::Durable])
+    .needs_faults(Operation::Send, &[FaultKind::HoldReply]),
     case!(
         a_success_that_is_not_understood_is_unknown,
         "an unreadable success response yields outcome Unknown and no receipt"
@@ -199,6 +206,35 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
     }
 
     patient.all_once_after_recovery().await
+}
+
+async fn each_sink_has_its_own_timeout(context: &Context<'_>) -> Checked {
+    const STEP: &str = "a response later than another sink's timeout";
+    const SHORT: Duration = Duration::from_millis(300);
+    const LONG: Duration = Duration::from_secs(10);
+
+    // The hasty sink is built and used first, so that it creates any client that the sinks share.
+    let destination = context.destination().await?;
+    let mut options = context.fixture.options(&destination);
+    options["timeout_ms"] = (SHORT.as_millis() as u64).into();
+    let hasty = context.producer_with(destination, options)?;
+    hasty.connect().await?;
+    let patient = hasty.connected_with_timeout(LONG).await?;
+
+    let hold = Hold::new();
+    patient.inject_always(Fault::HoldReply(hold.gate()))?;
+    let envelope = context.envelope();
+    let mut delivery = pin!(patient.deliver(&envelope));
+    context.arrivals(&hold, 1, &mut delivery).await?;
+    let early = timeout(SHORT * 2, &mut delivery).await;
+
+    context.faults()?.clear();
+    hold.release();
+    let answer = match early {
+        Ok(answer) => answer,
+        Err(_) => context.ended(STEP, delivery).await?,
+    };
+    succeeded(STEP, answer).map(drop)
 }
 
 async fn a_success_that_is_not_understood_is_unknown(context: &Context<'_>) -> Checked {

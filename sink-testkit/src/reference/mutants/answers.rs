@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dispatch_api::batch::BatchSettings;
 use dispatch_api::retry::RETRY_AFTER_CEILING;
-use dispatch_api::{DeliveryContext, ErrorClass, Outcome, Receipt, SinkError};
+use dispatch_api::{DeliveryContext, ErrorClass, Outcome, Receipt, Sink as _, SinkError};
 use tokio::time::Instant;
 
 use super::changes::is_code;
@@ -177,6 +177,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a_delivery_without_a_reply_ends_in_time",
         "the sink's own limit: expected completion within",
         Seam::Config(|config| config.timeout = Duration::from_secs(60)),
+    ),
+    Mutant::new(
+        "shares a client that keeps the first sink's timeout",
+        "each_sink_has_its_own_timeout",
+        "a response later than another sink's timeout: expected Ok",
+        Seam::Deliver(|call| {
+            Box::pin(async move {
+                let own = call.parts.config.timeout;
+                let first = *call.parts.host.first_timeout.get_or_init(|| own);
+                let shared = call
+                    .parts
+                    .reconfigured(|config| config.timeout = own.min(first));
+                shared.deliver(&call.envelope, &call.ctx).await
+            })
+        }),
     ),
     Mutant::new(
         "treats an unreadable response as a success",

@@ -48,6 +48,7 @@ pub(super) struct Memory {
     pub(super) unread: Mutex<Option<JoinHandle<Answer>>>,
     pub(super) home: std::thread::ThreadId,
     pub(super) first_runtime: std::sync::OnceLock<tokio::runtime::Handle>,
+    pub(super) first_timeout: std::sync::OnceLock<std::time::Duration>,
 }
 
 impl Default for Memory {
@@ -56,6 +57,7 @@ impl Default for Memory {
         Self {
             count: AtomicU64::new(0),
             first_runtime: std::sync::OnceLock::new(),
+            first_timeout: std::sync::OnceLock::new(),
             spoiled: Mutex::default(),
             seen: Mutex::default(),
             receipt: Mutex::default(),
