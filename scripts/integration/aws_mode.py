@@ -67,6 +67,7 @@ def run(name: str, arguments: list[str], status: int, interrupt: bool = False) -
 if __name__ == "__main__":
     call("CreateQueue", QueueName="dispatch-test-of-another-run")
     run("success", ["standard-batched::"], status=0)
+    run("the calls of SqsQueue", ["handle::"], status=0)
     # ElasticMQ differs from AWS in this case, which the AWS mode does not excuse.
     run("failure", ["fifo-batched::text_of_every_script"], status=1)
     run("interruption", ["standard-batched::"], status=1, interrupt=True)

@@ -10,7 +10,7 @@ use crate::divergences;
 use crate::fixture::LiveFixture;
 use crate::profiles::{MODES, sink_profile, source_profile};
 use crate::queues::Queues;
-use crate::service::variable;
+use crate::service::{Kind, Service};
 
 /// The largest message that the emulators accept.
 const MAX_MESSAGE_BYTES: usize = 262_144;
@@ -19,34 +19,16 @@ const LEASE: Duration = Duration::from_secs(6);
 /// An emulator may serve all cases on one core, and a case delivers dozens of messages at once.
 const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 
-const MIN_SINK_CASES: usize = 121;
-const MIN_SOURCE_CASES: usize = 108;
-
 /// The default has no service, and reports the suite as unavailable.
 #[derive(Default)]
 pub(crate) struct Live {
     queues: Option<Arc<Queues>>,
-    emulator: Option<String>,
 }
 
 impl Live {
     pub(crate) fn new(queues: Arc<Queues>) -> Self {
         Self {
-            emulator: queues.service.emulator.clone(),
             queues: Some(queues),
-        }
-    }
-
-    /// The source cases need exact message counts, and those of AWS are approximate.
-    fn tests_sources(&self) -> bool {
-        self.emulator.is_some() || variable("SQS_TEST_SOURCES").as_deref() == Some("1")
-    }
-
-    pub(crate) fn minimum_cases(&self) -> usize {
-        if self.tests_sources() {
-            MIN_SINK_CASES + MIN_SOURCE_CASES
-        } else {
-            MIN_SINK_CASES
         }
     }
 }
@@ -59,8 +41,8 @@ impl Adapter for Live {
 
     fn profiles(&self) -> Vec<Profile> {
         let mut profiles = MODES.map(of_sink).to_vec();
-        if self.tests_sources() {
-            profiles.extend(MODES.map(of_source));
+        if let Some(queues) = &self.queues {
+            profiles.extend(MODES.map(|mode| of_source(mode, &queues.service)));
         }
         profiles
     }
@@ -71,13 +53,17 @@ impl Adapter for Live {
     }
 
     fn divergences(&self, profile: &Profile) -> Vec<Divergence> {
-        match &self.emulator {
-            Some(emulator) => divergences::of(emulator, &profile.mode),
-            None if variable("AWS_SESSION_TOKEN").is_some() => vec![Divergence {
+        let Some(queues) = &self.queues else {
+            return Vec::new();
+        };
+        let has_token = queues.service.credentials.session_token().is_some();
+        match &queues.service.kind {
+            Kind::Emulator(emulator) => divergences::of(emulator, &profile.mode),
+            Kind::Aws if has_token => vec![Divergence {
                 case: "wrong_options_are_refused_at_their_place",
                 reason: "the sink treats a blank session_token as unset",
             }],
-            None => Vec::new(),
+            Kind::Aws | Kind::Realistic => Vec::new(),
         }
     }
 
@@ -95,8 +81,10 @@ fn of_sink(mode: &str) -> Profile {
     profile
 }
 
-fn of_source(mode: &str) -> Profile {
+fn of_source(mode: &str, service: &Service) -> Profile {
     let mut profile = source_profile(mode, MAX_MESSAGE_BYTES);
     profile.lease = LEASE;
+    profile.count_lag = service.count_lag();
+    profile.delivers_inexactly = !service.is_exact() && !mode.starts_with("fifo");
     profile
 }

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::consume::Source;
 use dispatch_api::plugin::HostServices;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use sink_sqs::SqsQueue;
 use sink_testkit::conformance::{
@@ -60,6 +61,17 @@ impl LiveFixture {
     }
 
     /// Receives and deletes all visible messages.
+    async fn take_all(&self, url: &str) -> Result<Vec<StoredMessage>, FixtureError> {
+        // On a standard queue, one empty response does not prove that nothing is left.
+        let readers = match self.is_fifo || self.queues.service.is_exact() {
+            true => 1,
+            false => 2,
+        };
+        let taken = try_join_all((0..readers).map(|_| self.take(url))).await?;
+        Ok(taken.concat())
+    }
+
+    /// Receives and deletes messages until a response is empty.
     async fn take(&self, url: &str) -> Result<Vec<StoredMessage>, FixtureError> {
         let mut taken = Vec::new();
         loop {
@@ -67,7 +79,7 @@ impl LiveFixture {
                 "QueueUrl": url,
                 "MaxNumberOfMessages": 10,
                 // On AWS, a short poll can miss messages.
-                "WaitTimeSeconds": u8::from(self.queues.service.is_aws()),
+                "WaitTimeSeconds": u8::from(!self.queues.service.is_exact()),
                 "AttributeNames": ["All"],
                 "MessageAttributeNames": ["All"],
             });
@@ -147,7 +159,7 @@ impl Fixture for LiveFixture {
             return Ok(Vec::new());
         };
         let url = self.queue_url(destination);
-        for message in self.take(&url).await? {
+        for message in self.take_all(&url).await? {
             // A standard queue can return one stored message twice.
             if !read
                 .iter()

@@ -1,12 +1,13 @@
-//! The conformance suites against a third-party SQS emulator or an AWS account. "Real brokers" in
-//! `sink-testkit/docs/development.md` lists the variables that select one. Without them no case
-//! runs, and `REQUIRE_LIVE=1` makes that a failure.
+//! The conformance suites against an AWS account, a third-party SQS emulator or the test server's
+//! realistic mode. "Real brokers" in `sink-testkit/docs/development.md` lists the variables that
+//! select one. Without them no case runs, and `REQUIRE_LIVE=1` makes that a failure.
 //!
 //! `divergences.rs` lists where an emulator differs from AWS.
 
 mod adapter;
 mod divergences;
 mod fixture;
+mod handle;
 #[path = "../conformance/profiles.rs"]
 mod profiles;
 #[path = "../conformance/queue.rs"]
@@ -18,12 +19,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::{io, thread};
 
+use sink_testkit::conformance::__private::main_with;
 use sink_testkit::conformance::{self, FixtureError};
+use sink_testkit::sqs::{Credentials, RecordLimit, SqsServer};
 use tokio::sync::oneshot;
 
 use crate::adapter::Live;
 use crate::queues::Queues;
-use crate::service::Service;
+use crate::service::{Kind, LOCAL_KEY, LOCAL_SECRET, Service, variable};
+
+const MIN_CASES: usize = 237;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -34,25 +39,44 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<ExitCode, FixtureError> {
-    let Some(service) = Service::from_environment()? else {
+    let server = realistic_server().await?;
+    let service = match &server {
+        Some(server) => Some(Service::local(server.endpoint(), Kind::Realistic)),
+        None => Service::from_environment()?,
+    };
+    let Some(service) = service else {
         return Ok(conformance::main(Live::default(), 0));
     };
+
     let interrupted = interruption()?;
     let queues = Arc::new(Queues::new(service));
     eprintln!("temporary queues: {}*", queues.prefix);
     let status = tokio::select! {
-        status = run_suite(Live::new(Arc::clone(&queues))) => status,
+        status = run_suite(Arc::clone(&queues)) => status,
         () = interrupted => ExitCode::FAILURE,
     };
     queues.delete_all().await?;
     Ok(status)
 }
 
+async fn realistic_server() -> Result<Option<SqsServer>, FixtureError> {
+    let Some(seed) = variable("SQS_REALISTIC_SEED") else {
+        return Ok(None);
+    };
+    let invalid = |_| FixtureError::new("SQS_REALISTIC_SEED must be a whole number");
+
+    let server = SqsServer::builder()
+        .realistic(seed.parse().map_err(invalid)?)
+        .credentials([Credentials::new(LOCAL_KEY, LOCAL_SECRET)])
+        .record_limit(RecordLimit::new(0, 0));
+    Ok(Some(server.start().await?))
+}
+
 /// Runs on a detached thread, so that neither a panic nor a stuck case prevents the cleanup.
-async fn run_suite(adapter: Live) -> ExitCode {
+async fn run_suite(queues: Arc<Queues>) -> ExitCode {
     let (sender, status) = oneshot::channel();
-    let minimum = adapter.minimum_cases();
-    thread::spawn(move || sender.send(conformance::main(adapter, minimum)));
+    let extra = handle::cases(&queues);
+    thread::spawn(move || sender.send(main_with(Live::new(queues), MIN_CASES, extra)));
     status.await.unwrap_or(ExitCode::FAILURE)
 }
 

@@ -9,7 +9,7 @@ use sink_testkit::conformance::FixtureError;
 use tokio::sync::{Mutex, OnceCell, RwLock};
 use tokio::time::sleep;
 
-use crate::service::{Client, Service};
+use crate::service::{Client, Kind, Service};
 
 const DELETE_ATTEMPTS: u64 = 4;
 const CONCURRENT_DELETES: usize = 8;
@@ -58,7 +58,7 @@ impl Queues {
             request["Attributes"]["FifoQueue"] = "true".into();
         }
         let created = client.call("CreateQueue", request).await?;
-        if self.service.is_aws() {
+        if self.service.kind == Kind::Aws {
             // AWS requires this delay before a new queue is used.
             sleep(Duration::from_secs(1)).await;
         }

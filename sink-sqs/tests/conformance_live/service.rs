@@ -9,6 +9,9 @@ use dispatch_api::plugin::HostServices;
 use serde_json::Value;
 use sink_testkit::conformance::FixtureError;
 
+pub(crate) const LOCAL_KEY: &str = "AKIDHARBOR";
+pub(crate) const LOCAL_SECRET: &str = "harbor-s3cret-41c09be77d2f4a";
+
 const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -17,8 +20,16 @@ pub(crate) struct Service {
     pub(crate) endpoint: String,
     pub(crate) credentials: Credentials,
     region: String,
-    /// The emulator's name, or `None` for AWS.
-    pub(crate) emulator: Option<String>,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Aws,
+    /// The test server in its realistic mode, which runs the same checks as AWS.
+    Realistic,
+    /// A third-party emulator with this name.
+    Emulator(String),
 }
 
 pub(crate) fn variable(name: &str) -> Option<String> {
@@ -29,13 +40,8 @@ impl Service {
     /// Returns the service that the environment selects. AWS credentials alone never select AWS.
     pub(crate) fn from_environment() -> Result<Option<Self>, FixtureError> {
         if let Some(endpoint) = variable("SQS_EMULATOR_URL") {
-            let secret = "harbor-s3cret-41c09be77d2f4a";
-            return Ok(Some(Self {
-                endpoint,
-                credentials: Credentials::new("AKIDHARBOR", secret, None, None, "tests"),
-                region: "us-east-1".to_owned(),
-                emulator: Some(variable("SQS_EMULATOR").unwrap_or_else(|| "moto".to_owned())),
-            }));
+            let name = variable("SQS_EMULATOR").unwrap_or_else(|| "moto".to_owned());
+            return Ok(Some(Self::local(endpoint, Kind::Emulator(name))));
         }
         let Some(region) = variable("SQS_TEST_AWS_REGION") else {
             return Ok(None);
@@ -58,12 +64,30 @@ impl Service {
                 "environment",
             ),
             region,
-            emulator: None,
+            kind: Kind::Aws,
         }))
     }
 
-    pub(crate) fn is_aws(&self) -> bool {
-        self.emulator.is_none()
+    pub(crate) fn local(endpoint: String, kind: Kind) -> Self {
+        Self {
+            endpoint,
+            credentials: Credentials::new(LOCAL_KEY, LOCAL_SECRET, None, None, "tests"),
+            region: "us-east-1".to_owned(),
+            kind,
+        }
+    }
+
+    /// Whether a receive returns the visible messages, each once.
+    pub(crate) fn is_exact(&self) -> bool {
+        matches!(self.kind, Kind::Emulator(_))
+    }
+
+    pub(crate) fn count_lag(&self) -> Duration {
+        Duration::from_secs(match self.kind {
+            Kind::Aws => 90,
+            Kind::Realistic => 1,
+            Kind::Emulator(_) => 0,
+        })
     }
 
     /// Adds the endpoint, region and credentials to the options of a sink or source.

@@ -92,6 +92,12 @@ impl<'f> Context<'f> {
         self.progress.unchecked(check.into());
     }
 
+    /// Records that a check accepts a lagging count in place of an exact one, for the summary.
+    pub(super) fn lacks_exact_count(&self) {
+        self.progress.lacked_exact_count();
+        self.unchecked("an exact count (Profile::count_lag)");
+    }
+
     // Destinations.
 
     /// Creates a new destination.

@@ -223,6 +223,12 @@ pub use script::{ProxyRequest, Stage};
 
 pub use crate::sqs::{Gate, Hold};
 
+/// Items for this workspace only, without a compatibility promise.
+#[doc(hidden)]
+pub mod __private {
+    pub use super::runner::{ExtraCase, main_with};
+}
+
 /// Returns the cases for a mode with this profile, in report order, including those that do not
 /// apply to it.
 #[must_use]

@@ -97,6 +97,17 @@ pub struct Profile {
     pub max_attempts: Option<u32>,
     /// How many more messages than requested may be leased. Default 0.
     pub prefetch: usize,
+    /// How long the fixture's message counts can lag. Default zero: they are exact.
+    ///
+    /// Above zero, the summary names the cases that need an exact count at one moment.
+    pub count_lag: Duration,
+    /// Whether the healthy broker can, rarely, duplicate a message or withhold it from one receive.
+    /// Default `false`.
+    ///
+    /// A case cannot distinguish this from a defect of the source. It then has five attempts, and
+    /// the summary names it if it needed more than one. That can hide an intermittent defect, so
+    /// also run the suite against a server without this behavior.
+    pub delivers_inexactly: bool,
 }
 
 impl Profile {
@@ -144,6 +155,8 @@ impl Profile {
             max_delay: None,
             max_attempts: None,
             prefetch: 0,
+            count_lag: Duration::ZERO,
+            delivers_inexactly: false,
         }
     }
 

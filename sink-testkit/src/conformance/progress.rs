@@ -24,6 +24,10 @@ pub(super) struct Coverage {
     pub(super) faults: Faults,
     /// The checks that did not run. If there are any, the rule is not proved.
     pub(super) unchecked: BTreeSet<String>,
+    /// Whether a check had to accept a lagging count in place of an exact one.
+    pub(super) lacked_exact_count: bool,
+    /// The failures after which the case was repeated.
+    pub(super) repeated_after: Vec<Failure>,
 }
 
 /// Whether an injected transport fault reached the sink.
@@ -101,6 +105,14 @@ impl Progress {
 
     pub(super) fn unchecked(&self, check: String) {
         self.now().coverage.unchecked.insert(check);
+    }
+
+    pub(super) fn lacked_exact_count(&self) {
+        self.now().coverage.lacked_exact_count = true;
+    }
+
+    pub(super) fn repeat_after(&self, failure: Failure) {
+        self.now().coverage.repeated_after.push(failure);
     }
 
     pub(super) fn coverage(&self) -> Coverage {

@@ -68,6 +68,10 @@ impl Context<'_> {
         self.profile.has(capability)
     }
 
+    pub(super) fn has_exact_counts(&self) -> bool {
+        self.profile.count_lag.is_zero()
+    }
+
     /// Creates a hook as an external producer would send it. The hook has a unique key, so that
     /// per-key ordering never delays it.
     pub(super) fn hook(&self) -> StoredMessage {
@@ -269,18 +273,23 @@ impl Context<'_> {
 
     /// Calls `query` until its result satisfies `is_expected` or a time limit expires, and returns
     /// the last result.
-    async fn poll_until<T, F: Future<Output = Checked<T>>>(
+    pub(super) async fn poll_until<T, F: Future<Output = Checked<T>>>(
         &self,
         query: impl Fn() -> F,
         is_expected: impl Fn(&T) -> bool,
     ) -> Checked<T> {
         let begun = Instant::now();
+        let limit = self.profile.margin() * 10 + self.profile.count_lag;
+        let interval = match self.has_exact_counts() {
+            true => self.profile.margin() / 10,
+            false => self.profile.margin(),
+        };
         loop {
             let seen = query().await?;
-            if is_expected(&seen) || begun.elapsed() > self.profile.margin() * 10 {
+            if is_expected(&seen) || begun.elapsed() > limit {
                 return Ok(seen);
             }
-            sleep(self.profile.margin() / 10).await;
+            sleep(interval).await;
         }
     }
 
@@ -461,8 +470,12 @@ impl<'c> Queue<'c> {
     ///
     /// If the subscription is ordered and a message is retried, the later deliveries of the same
     /// receive are released without being handled, before the next receive starts.
+    ///
+    /// A lagging count cannot show that the queue is empty. In its place, a receive must be empty
+    /// after `min_handled` deliveries.
     pub(super) async fn handle_all(
         &self,
+        min_handled: usize,
         handle: impl Fn(&str) -> Settlement,
     ) -> Checked<Vec<String>> {
         let most = match self.subscription.receives_singly() {
@@ -471,9 +484,15 @@ impl<'c> Queue<'c> {
         };
         let mut handled = Vec::new();
         let mut begun = Instant::now();
+        let mut was_empty = false;
 
         loop {
-            let left = self.unsettled().await?;
+            let left = match self.context.has_exact_counts() {
+                true => self.unsettled().await?,
+                false => min_handled
+                    .saturating_sub(handled.len())
+                    .max(usize::from(!was_empty)),
+            };
             if left == 0 {
                 return Ok(handled);
             }
@@ -488,6 +507,7 @@ impl<'c> Queue<'c> {
 
             let mut is_behind = false;
             let received = self.receive(10).await?;
+            was_empty = received.is_empty();
             let observed = received.len().to_string();
             let expected = format!("{most} deliveries at most, according to `receives_singly`");
             check(received.len() <= most, "receive", expected, observed)?;
@@ -532,9 +552,20 @@ impl<'c> Queue<'c> {
         check_eq("messages left", &count, &left.await?)
     }
 
+    /// Checks that exactly `count` messages remain at this moment or, if counts lag, later.
+    pub(super) async fn check_unsettled_now(&self, step: &str, count: usize) -> Checked {
+        if self.context.has_exact_counts() {
+            return check_eq(step, &count, &self.unsettled().await?);
+        }
+
+        self.context.lacks_exact_count();
+        let checked = self.expect_unsettled(count).await;
+        checked.map_err(|failure| failure.within(step))
+    }
+
     /// Acknowledges every remaining message, and checks that exactly these ids arrived, once each.
     pub(super) async fn only_these_are_left(&self, ids: &[String]) -> Checked {
-        let came = self.handle_all(|_| Settlement::Ack).await?;
+        let came = self.handle_all(ids.len(), |_| Settlement::Ack).await?;
         check_same("received messages", ids, &came)
     }
 

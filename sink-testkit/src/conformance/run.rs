@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::case::Case;
 use super::context::Context;
-use super::failure::{Checked, Failure};
+use super::failure::{Checked, Failure, FailureKind};
 use super::fixture::Adapter;
 use super::profile::{Clock, Profile};
 use super::progress::Progress;
@@ -24,6 +24,8 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(240);
 /// The time after which a case's thread is abandoned. The timeout on the case's own runtime is not
 /// enough, because it may never expire if the clock is paused or the thread is blocked.
 pub(super) const THREAD_TIMEOUT: Duration = Duration::from_secs(270);
+/// The attempts of a case with [`Profile::delivers_inexactly`].
+const INEXACT_ATTEMPTS: usize = 5;
 
 /// Runs a case in one mode of an adapter, on its own runtime and thread.
 ///
@@ -42,6 +44,28 @@ pub fn run_case(adapter: &Arc<dyn Adapter>, profile: &Profile, case: &Case, seed
 
 /// Like [`run_case`], but with the given limit in real time.
 pub(super) fn run_case_within(
+    limit: Duration,
+    adapter: &Arc<dyn Adapter>,
+    profile: &Profile,
+    case: &Case,
+    seed: u64,
+    progress: &Progress,
+) -> Checked {
+    let attempt = || run_once(limit, adapter, profile, case, seed, progress);
+    if profile.delivers_inexactly && profile.plugin.is_none() {
+        for _ in 1..INEXACT_ATTEMPTS {
+            match attempt() {
+                Err(failure) if failure.kind() == FailureKind::Subject => {
+                    progress.repeat_after(failure)
+                }
+                result => return result,
+            }
+        }
+    }
+    attempt()
+}
+
+fn run_once(
     limit: Duration,
     adapter: &Arc<dyn Adapter>,
     profile: &Profile,
@@ -82,7 +106,11 @@ pub(super) fn run_case_within(
 }
 
 /// Runs a case on a new runtime. Returns a failure if the case times out or panics.
-fn on_a_runtime(clock: Clock, now: &Progress, case: impl Future<Output = Checked>) -> Checked {
+pub(super) fn on_a_runtime(
+    clock: Clock,
+    now: &Progress,
+    case: impl Future<Output = Checked>,
+) -> Checked {
     let budget = match clock {
         Clock::Paused => Duration::from_secs(24 * 3600),
         Clock::Real => HANG_TIMEOUT,

@@ -1,5 +1,6 @@
 //! Runs the conformance cases as tests and prints the result.
 
+mod extra;
 mod gap;
 mod report;
 mod threads;
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
+pub use self::extra::ExtraCase;
 use self::gap::Gap;
 pub(super) use self::report::Report;
 use super::cases_of;
@@ -93,6 +95,11 @@ fn seed_of(test: &str) -> u64 {
 /// | `CONFORMANCE_SEED` | Replaces the fixed seed of each case. Every failure prints the seed that it used. |
 /// | `REQUIRE_LIVE=1`, `<ADAPTER>_REQUIRE_LIVE=1` | Fails the run if the adapter is unavailable. Otherwise the suite is reported as ignored, with the reason. |
 pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
+    main_with(adapter, minimum, Vec::new())
+}
+
+/// Like [`main`], with cases that only this plugin has.
+pub fn main_with(adapter: impl Adapter, minimum: usize, extra: Vec<ExtraCase>) -> ExitCode {
     let adapter: Arc<dyn Adapter> = Arc::new(adapter);
     let mut arguments = Arguments::from_args();
     arguments.test_threads = Some(threads::count(arguments.test_threads));
@@ -110,7 +117,9 @@ pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
         }
         None => first_pass(&adapter, &arguments).and_then(|()| {
             let report = Report::new(Gap::of_histories(&adapter.profiles()));
-            play_all(arguments, plays(&adapter), minimum, report)
+            let mut plays = plays(&adapter);
+            plays.extend(extra.into_iter().map(ExtraCase::into_play));
+            play_all(arguments, plays, minimum, report)
         }),
     };
 

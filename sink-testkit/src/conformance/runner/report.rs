@@ -56,6 +56,10 @@ pub(in crate::conformance) struct Report {
     faults: Faults,
     rules: BTreeMap<String, Verdict>,
     history_gaps: Vec<Gap>,
+    /// The cases that lacked an exact count.
+    inexact: BTreeSet<String>,
+    /// The repeated tests, each with a failure that caused a repeat.
+    repeats: Vec<String>,
 }
 
 /// The coverage that one fixture method would add by itself.
@@ -110,6 +114,12 @@ impl Report {
         self.inapplicable_cases += usize::from(was_skipped);
 
         let case = test.rsplit("::").next().unwrap_or(test);
+        if coverage.lacked_exact_count {
+            self.inexact.insert(case.to_owned());
+        }
+        for failure in coverage.repeated_after {
+            self.repeats.push(format!("{test}: {failure}"));
+        }
         if self.rules.get(case).is_none_or(|other| verdict < *other) {
             self.rules.insert(case.to_owned(), verdict);
         }
@@ -221,6 +231,13 @@ impl fmt::Display for Report {
                 f,
                 "Skipped for lack of time: {skipped} of {planned} rounds in histories."
             )?;
+        }
+        if !self.inexact.is_empty() {
+            let cases = Vec::from_iter(self.inexact.iter().map(String::as_str)).join(", ");
+            writeln!(f, "Checked only in part, because counts lag: {cases}.")?;
+        }
+        for repeat in &self.repeats {
+            writeln!(f, "Passed only when repeated: {repeat}")?;
         }
         if !diverging.is_empty() {
             writeln!(f, "Not proved on this server: {}.", diverging.join(", "))?;

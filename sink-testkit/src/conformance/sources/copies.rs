@@ -96,8 +96,9 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
         rule,
         "a result before the copy was stored",
     )?;
-    let left = queue.unsettled().await?;
-    check_eq("remaining messages before the copy is stored", &1, &left)?;
+    queue
+        .check_unsettled_now("remaining messages before the copy is stored", 1)
+        .await?;
 
     hold.release();
     settling.await?;

@@ -132,6 +132,6 @@ async fn order_outlives_a_handover(context: &Context<'_>) -> Checked {
 
     // The next subscription must deliver the other three in order.
     let second = first.another().await?;
-    let handled = second.handle_all(|_| Settlement::Ack).await?;
+    let handled = second.handle_all(3, |_| Settlement::Ack).await?;
     check_eq("after the handover", &ids[1..].to_vec(), &handled)
 }

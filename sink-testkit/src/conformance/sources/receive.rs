@@ -330,9 +330,18 @@ async fn receive_prefetch_is_bounded(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(30).await?;
     let taken = queue.take(2).await?;
     let most = taken.len() + context.profile.prefetch;
-    for _ in 0..3 {
+    let count = || {
         let in_flight = context.fixture.in_flight(&queue.destination, "workers");
-        let in_flight = context.of_fixture("count leases", in_flight).await?;
+        context.of_fixture("count leases", in_flight)
+    };
+
+    for _ in 0..3 {
+        let in_flight = if context.has_exact_counts() {
+            count().await?
+        } else {
+            context.lacks_exact_count();
+            context.poll_until(count, |it| *it >= taken.len()).await?
+        };
         check(
             in_flight >= taken.len() && in_flight <= most,
             "messages in flight after a receive of 2",

@@ -122,7 +122,7 @@ async fn redrive_spends_only_what_was_handled(context: &Context<'_>) -> Checked 
     let hooks = [0; 10].map(|_| context.hook().with_key("quay-7"));
     let mut expected = context.put(&queue.destination, &hooks).await?;
     let poison = expected.remove(2);
-    let handled = queue.handle_all(|id| match *id == poison {
+    let handled = queue.handle_all(expected.len() + 3, |id| match *id == poison {
         true => Settlement::Retry,
         false => Settlement::Ack,
     });

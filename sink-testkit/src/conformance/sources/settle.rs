@@ -87,8 +87,9 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     });
     try_join_all(settling).await?;
     if context.has(Capability::Confirmed) {
-        let left = queue.unsettled().await?;
-        check_eq("messages left right after the results", &0, &left)?;
+        queue
+            .check_unsettled_now("messages left right after the results", 0)
+            .await?;
     }
     queue.expect_unsettled(0).await?;
 
@@ -124,7 +125,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     drop(received);
 
     let queue = queue.for_redelivery().await?;
-    let came = queue.handle_all(|_| Settlement::Ack).await?;
+    let came = queue.handle_all(4, |_| Settlement::Ack).await?;
     let expected = [1, 2, 3, 5].map(|number| ids[number].clone());
     for id in &expected {
         let step = "an unconsumed message";
@@ -147,8 +148,9 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     let ids = context.put(&queue.destination, &messages).await?;
     let deliveries = queue.take(2).await?;
     context.sleep(context.profile.margin()).await;
-    let left = queue.unsettled().await?;
-    check_eq("messages while they are leased", &2, &left)?;
+    queue
+        .check_unsettled_now("messages while they are leased", 2)
+        .await?;
 
     let requests = || {
         let operations = [Operation::Ack, Operation::Nack, Operation::Extend];
@@ -157,8 +159,9 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     let before = requests();
     drop(deliveries);
     context.sleep(context.profile.margin()).await;
-    let left = queue.unsettled().await?;
-    check_eq("messages after their deliveries were dropped", &2, &left)?;
+    queue
+        .check_unsettled_now("messages after their deliveries were dropped", 2)
+        .await?;
     if (context.profile).plays(Operation::Nack, FaultKind::Requests) {
         check_eq("acks, nacks and extensions", &before, &requests())?;
     }
@@ -245,8 +248,9 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     // Settle before the source can notice that the lease has expired.
     let settled = context.settled(late.remove(0), Settlement::Ack).await?;
     context.sleep(context.profile.margin() / 3).await;
-    let left = queue.unsettled().await?;
-    check_eq("messages after a late ack", &2, &left)?;
+    queue
+        .check_unsettled_now("messages after a late ack", 2)
+        .await?;
     if context.has(Capability::NoticesLoss) {
         check_eq("a late ack", &"lost", &outcome(&settled))?;
     }
