@@ -170,7 +170,9 @@ impl Subject {
     fn message(&self, number: usize) -> Outgoing {
         let message = Outgoing::text(number.to_string()).attribute("kind", "größer");
         match self.queue.is_fifo() {
-            true => message.group((number % GROUPS).to_string()),
+            true => message
+                .group((number % GROUPS).to_string())
+                .deduplication_id(number.to_string()),
             false => message,
         }
     }

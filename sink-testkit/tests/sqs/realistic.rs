@@ -30,15 +30,14 @@ async fn filled(builder: SqsServerBuilder, count: usize) -> (SqsServer, Client) 
 /// are rare, so a test for them needs thousands of messages or many seeds.
 #[tokio::test]
 async fn a_program_that_assumes_order_full_responses_or_single_delivery_fails() {
-    const MESSAGES: usize = 3_000;
+    const MESSAGES: usize = 200;
 
     async fn broken_assumptions(builder: SqsServerBuilder) -> Vec<&'static str> {
         let (_server, client) = filled(builder, MESSAGES).await;
         let mut seen = BTreeSet::new();
         let mut broken = BTreeSet::new();
 
-        // A duplicate can arrive after the last new message.
-        for _ in 0..MESSAGES {
+        for _ in 0..2 * MESSAGES {
             let messages = client.take("q").await;
             if messages.is_empty() && seen.len() == MESSAGES {
                 break;
@@ -62,10 +61,15 @@ async fn a_program_that_assumes_order_full_responses_or_single_delivery_fails() 
     }
 
     assert!(broken_assumptions(server()).await.is_empty());
-    assert_eq!(
-        broken_assumptions(server().realistic(1)).await,
-        ["full responses", "order", "single delivery"]
-    );
+
+    let mut broken = Vec::new();
+    for seed in 1..=50 {
+        broken = broken_assumptions(server().realistic(seed)).await;
+        if broken.contains(&"single delivery") {
+            break;
+        }
+    }
+    assert_eq!(broken, ["full responses", "order", "single delivery"]);
 }
 
 #[tokio::test]
