@@ -1,76 +1,102 @@
-//! The programs that use the library, with the defaults of `for_queue`.
+//! The guide's programs: each uses an `SqsQueue` with the defaults of `for_queue`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use dispatch_api::consume::{Consumer, ConsumerSettings, Received};
-use dispatch_api::plugin::HostServices;
-use dispatch_api::{Outgoing, Sender};
-use sink_sqs::{QueueOptions, SinkOptions, SqsQueue, SqsSink};
+use dispatch_api::consume::{Consumer, ConsumerSettings, Received, SourceError};
+use sink_sqs::{HostServices, Outgoing, QueueOptions, SqsQueue};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::world::{Worker, World};
+use super::situation::Api;
+use super::world::{Attempt, BATCH_WAIT, Worker, World, number_of};
 
-pub(super) async fn send(world: &Arc<World>) {
-    let options = SinkOptions {
-        endpoint: Some(world.endpoint.clone()),
-        access_key_id: Some("test".to_owned()),
-        secret_access_key: Some("test".to_owned()),
-        ..SinkOptions::new("", "us-east-1")
-    };
-    let sink = SqsSink::for_queue_with(&world.queue_url, options, &services()).unwrap();
-    let sender = Sender::new(sink);
-
-    let next = Arc::new(AtomicU32::new(0));
-    let callers: JoinSet<()> = (0..world.row.concurrency)
-        .map(|_| send_in_turn(Arc::clone(world), sender.clone(), Arc::clone(&next)))
-        .collect();
-    callers.join_all().await;
-}
-
-/// One caller, which awaits each send before it takes the next message.
-async fn send_in_turn(world: Arc<World>, sender: Sender, next: Arc<AtomicU32>) {
-    loop {
-        let number = next.fetch_add(1, Ordering::Relaxed);
-        if number >= world.row.messages {
-            return;
-        }
-        world.arrival(number).await;
-
-        let mut message = Outgoing::text(number.to_string());
-        if let Some(group) = world.row.group_of(number) {
-            message = message.group(group.to_string());
-        }
-        if sender.send(message).await.is_ok() {
-            world.record_success(number);
-        }
-    }
-}
-
-pub(super) async fn consume(worker: Worker, stop_at: Instant) {
-    let world = &worker.world;
+/// Creates the handle of one process.
+fn queue(world: &World) -> SqsQueue {
     let options = QueueOptions {
         endpoint: Some(world.endpoint.clone()),
         access_key_id: Some("test".to_owned()),
         secret_access_key: Some("test".to_owned()),
         ..QueueOptions::new("", "us-east-1")
     };
-    let queue = SqsQueue::for_queue_with(&world.queue_url, options, &services()).unwrap();
-    let queue = queue.fifo_batches(worker.settings.fifo_batches);
+    let queue = match world.row.is_named {
+        true => &world.name,
+        false => &world.queue_url,
+    };
+    let services = HostServices::new().with_environment(|_| None);
+    SqsQueue::for_queue_with(queue, options, &services).unwrap()
+}
 
+pub(super) async fn send(world: &Arc<World>, messages: VecDeque<u32>) {
+    let (queue, unsent) = (queue(world), Arc::new(Mutex::new(messages)));
+    let callers: JoinSet<()> = (0..world.row.concurrency)
+        .map(|_| send_in_turn(Arc::clone(world), queue.clone(), Arc::clone(&unsent)))
+        .collect();
+    callers.join_all().await;
+}
+
+/// One caller, which awaits each send before it takes the next message.
+async fn send_in_turn(world: Arc<World>, queue: SqsQueue, unsent: Arc<Mutex<VecDeque<u32>>>) {
+    loop {
+        // The lock makes the sends of messages that arrive together start in order.
+        let mut unsent = unsent.lock().await;
+        let Some(number) = unsent.pop_front() else {
+            return;
+        };
+        world.arrival(number).await;
+        drop(unsent);
+
+        let mut message = Outgoing::text(world.body(number));
+        if let Some(group) = world.row.group_of(number) {
+            message = message.group(group.to_string());
+            message = message.deduplication_id(number.to_string());
+        }
+        if queue.send(message).await.is_ok() {
+            world.record_success(number);
+        }
+    }
+}
+
+pub(super) async fn consume(worker: Worker, stop_at: Instant) {
+    let queue = queue(&worker.world).fifo_batches(worker.settings.fifo_batches);
+    if worker.settings.api == Api::Consumer {
+        return run_consumer(worker, queue, stop_at).await;
+    }
+
+    while Instant::now() < stop_at {
+        if consume_batch(&worker, &queue).await.is_err() {
+            worker.world.back_off_after_failed_call().await;
+        }
+    }
+}
+
+async fn run_consumer(worker: Worker, queue: SqsQueue, stop_at: Instant) {
     let mut settings = ConsumerSettings::default();
     settings.retry_pause = worker.settings.retry_delay;
     if worker.settings.breaker {
         settings = settings.with_breaker();
     }
-    let consumer = Consumer::new(settings).concurrency(world.row.concurrency as usize);
+    let consumer = Consumer::new(settings).concurrency(worker.world.row.concurrency as usize);
 
-    let handler = async move |received: Received| Ok(worker.handle(received.json()?).await?);
+    let handler = async move |received: Received| Ok(worker.handle(attempt(&received)).await?);
     let running = consumer.run_until(queue, handler, sleep_until(stop_at));
     running.await.unwrap();
 }
 
-fn services() -> HostServices {
-    HostServices::new().with_environment(|_| None)
+async fn consume_batch(worker: &Worker, queue: &SqsQueue) -> Result<(), SourceError> {
+    let max = worker.world.row.concurrency as usize;
+    let batch = queue.receive(max, BATCH_WAIT).await?;
+    assert!(batch.len() <= max);
+
+    let attempts = Vec::from_iter(batch.messages().iter().map(attempt));
+    let mut settlements = worker.handle_batch(&attempts).await.into_iter();
+    batch.settle(|_| settlements.next().unwrap()).await
+}
+
+fn attempt(received: &Received) -> Attempt {
+    Attempt {
+        number: number_of(received.body()),
+        count: received.redelivery_count().unwrap(),
+    }
 }

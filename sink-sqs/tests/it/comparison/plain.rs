@@ -1,29 +1,31 @@
 //! The loops that a competent user of an SDK would write: full batches, long polls, retries with
 //! backoff, and FIFO order.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use sink_sqs::Settlement;
 use sink_testkit::sqs::Operation;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::world::{Worker, World};
+use super::client::{Client, Error};
+use super::situation::{Api, seconds};
+use super::world::{Attempt, BATCH_WAIT, Worker, World, number_of};
 
-const MAX_BATCH: u32 = 10;
+const MAX_BATCH: usize = 10;
 
 /// Runs one loop for each ten concurrent sends. A FIFO group stays with one loop, which keeps its
 /// order.
-pub(super) async fn send(world: &World) {
-    let row = world.row;
-    let client = Client::new(world);
-    let loops = row.concurrency.div_ceil(MAX_BATCH);
+pub(super) async fn send(world: &World, senders: u32, messages: VecDeque<u32>) {
+    let client = Client::open(world).await;
+    let loops = (world.row.concurrency as usize).div_ceil(MAX_BATCH);
 
-    let mut shares = vec![VecDeque::new(); loops as usize];
-    for number in 0..row.messages {
-        let index = row.group_of(number).unwrap_or(number) % loops;
-        shares[index as usize].push_back(number);
+    let mut shares = vec![VecDeque::new(); loops];
+    for number in messages {
+        let index = (world.row.key_of(number) / senders) as usize % loops;
+        shares[index].push_back(number);
     }
 
     let shares = shares.into_iter();
@@ -31,177 +33,130 @@ pub(super) async fn send(world: &World) {
 }
 
 async fn send_loop(world: &World, client: &Client<'_>, mut unsent: VecDeque<u32>) {
-    let batch_size = world.row.concurrency.min(MAX_BATCH) as usize;
+    let batch_size = MAX_BATCH.min(world.row.concurrency as usize);
 
     while let Some(&first) = unsent.front() {
         world.arrival(first).await;
         let arrived = unsent.partition_point(|&number| world.has_arrived(number));
         let batch: Vec<_> = unsent.drain(..arrived.min(batch_size)).collect();
 
-        let entries = batch.iter().map(|&number| world.entry(number)).collect();
-        client.batch(Operation::SendMessageBatch, entries).await;
-        for number in batch {
-            world.record_success(number);
+        let entries = Vec::from_iter(batch.iter().map(|&number| world.entry(number)));
+        let sent = client.batch(Operation::SendMessageBatch, &entries).await;
+        if sent.is_ok() {
+            batch.into_iter().for_each(|it| world.record_success(it));
         }
     }
 }
 
-/// Runs one loop for each ten handlers or, on a FIFO queue, for each handler.
+/// In place of a `Consumer`, runs one loop for each ten handlers or, on a FIFO queue, for each one.
 pub(super) async fn consume(worker: Worker, stop_at: Instant) {
     let row = worker.world.row;
-    let client = Client::new(&worker.world);
-    let loops = if row.fifo_groups.is_some() {
-        row.concurrency
-    } else {
-        assert!(row.concurrency.is_multiple_of(MAX_BATCH));
-        row.concurrency / MAX_BATCH
+    let client = Client::open(&worker.world).await;
+    let handlers = row.concurrency as usize;
+    let loops = match worker.settings.api {
+        Api::Consumer if row.fifo_groups.is_some() => handlers,
+        Api::Consumer => handlers.div_ceil(MAX_BATCH),
+        _ => 1,
     };
 
-    join_all((0..loops).map(|_| consume_loop(&worker, &client, stop_at))).await;
-}
-
-async fn consume_loop(worker: &Worker, client: &Client<'_>, stop_at: Instant) {
-    while Instant::now() < stop_at {
-        let messages = client.receive().await;
-        let verdicts = if worker.world.row.fifo_groups.is_some() {
-            handle_in_turn(worker, &messages).await
-        } else {
-            join_all(messages.iter().map(|message| handle(worker, message))).await
-        };
-
-        let mut deletes = Vec::new();
-        let mut retries = Vec::new();
-        for (message, verdict) in messages.iter().zip(verdicts) {
-            let id = message.number.to_string();
-            let mut entry = json!({ "Id": id, "ReceiptHandle": message.receipt_handle });
-            match verdict {
-                Verdict::Delete => deletes.push(entry),
-                Verdict::RetryAfter(delay) => {
-                    entry["VisibilityTimeout"] = delay.as_secs().into();
-                    retries.push(entry);
-                }
+    let consume_loop = async |_| {
+        while Instant::now() < stop_at {
+            let consumed = consume_batch(&worker, &client).await;
+            if consumed.is_err() && worker.settings.api != Api::Consumer {
+                worker.world.back_off_after_failed_call().await;
             }
         }
-
-        client.batch(Operation::DeleteMessageBatch, deletes).await;
-        client
-            .batch(Operation::ChangeMessageVisibilityBatch, retries)
-            .await;
-    }
+    };
+    join_all((0..loops).map(consume_loop)).await;
 }
 
-/// Releases the messages behind a failed one of their group, so that they do not overtake it.
-async fn handle_in_turn(worker: &Worker, messages: &[Message]) -> Vec<Verdict> {
-    let mut failed_groups = HashSet::new();
-    let mut verdicts = Vec::new();
+async fn consume_batch(worker: &Worker, client: &Client<'_>) -> Result<(), Error> {
+    let messages = match worker.settings.api {
+        Api::Consumer => receive(worker, client, MAX_BATCH, seconds(20)).await?,
+        Api::Receive => collect(worker, client).await?,
+    };
+    let attempts = Vec::from_iter(messages.iter().map(|it| it.attempt));
+    let settlements = worker.handle_batch(&attempts).await;
 
-    for message in messages {
-        let group = worker.world.row.group_of(message.number);
-        let verdict = if failed_groups.contains(&group) {
-            Verdict::RetryAfter(Duration::ZERO)
+    let (mut deletes, mut retries) = (Vec::new(), Vec::new());
+    for (id, (message, settlement)) in messages.iter().zip(settlements).enumerate() {
+        let mut entry = json!({ "Id": id.to_string(), "ReceiptHandle": message.receipt_handle });
+        if let Settlement::RetryAfter(delay) = settlement {
+            entry["VisibilityTimeout"] = delay.as_secs().into();
+            retries.push(entry);
         } else {
-            handle(worker, message).await
-        };
-
-        if matches!(verdict, Verdict::RetryAfter(_)) {
-            failed_groups.insert(group);
+            deletes.push(entry);
         }
-        verdicts.push(verdict);
     }
-    verdicts
+
+    let deleted = settle(client, Operation::DeleteMessageBatch, &deletes).await;
+    deleted.and(settle(client, Operation::ChangeMessageVisibilityBatch, &retries).await)
 }
 
-async fn handle(worker: &Worker, message: &Message) -> Verdict {
-    let is_last_attempt = worker.world.row.max_attempts == Some(message.attempt);
-
-    match worker.handle(message.number).await {
-        Ok(()) => Verdict::Delete,
-        Err(_) if is_last_attempt => Verdict::RetryAfter(Duration::ZERO),
-        Err(_) => Verdict::RetryAfter(worker.settings.retry_delay * 2_u32.pow(message.attempt - 1)),
+async fn settle(client: &Client<'_>, operation: Operation, entries: &[Value]) -> Result<(), Error> {
+    let mut requests = Vec::new();
+    for batch in entries.chunks(MAX_BATCH) {
+        requests.push(client.batch(operation, batch));
     }
+    join_all(requests).await.into_iter().collect()
 }
 
-enum Verdict {
-    Delete,
-    RetryAfter(Duration),
+/// Polls in turn, with the waits of `SqsQueue::receive`.
+async fn collect(worker: &Worker, client: &Client<'_>) -> Result<Vec<Message>, Error> {
+    let (row, began) = (worker.world.row, Instant::now());
+    let max = row.concurrency as usize;
+
+    let mut messages = receive(worker, client, max, BATCH_WAIT).await?;
+    while row.fifo_groups.is_none()
+        && (1..max).contains(&messages.len())
+        && began.elapsed() < BATCH_WAIT
+    {
+        match receive(worker, client, max - messages.len(), seconds(1)).await {
+            Ok(more) if !more.is_empty() => messages.extend(more),
+            _ => break,
+        }
+    }
+    Ok(messages)
+}
+
+async fn receive(
+    worker: &Worker,
+    client: &Client<'_>,
+    max: usize,
+    wait: Duration,
+) -> Result<Vec<Message>, Error> {
+    let mut request = json!({
+        "QueueUrl": worker.world.queue_url,
+        "MaxNumberOfMessages": max.min(MAX_BATCH),
+        "WaitTimeSeconds": wait.as_secs(),
+        "MessageSystemAttributeNames": ["ApproximateReceiveCount"],
+    });
+    if worker.world.row.fifo_groups.is_some() {
+        request["ReceiveRequestAttemptId"] = fastrand::u64(..).to_string().into();
+        if !worker.settings.fifo_batches {
+            request["MaxNumberOfMessages"] = 1.into();
+        }
+    }
+
+    let response = client.call(Operation::ReceiveMessage, request).await?;
+    let messages = response["Messages"].as_array().into_iter().flatten();
+    Ok(messages.map(Message::from_json).collect())
 }
 
 struct Message {
-    number: u32,
-    attempt: u32,
+    attempt: Attempt,
     receipt_handle: String,
 }
 
 impl Message {
     fn from_json(json: &Value) -> Self {
-        let number = |text: &Value| text.as_str().unwrap().parse().unwrap();
+        let number = |text: &Value| number_of(text.as_str().unwrap().as_bytes());
         Self {
-            number: number(&json["Body"]),
-            attempt: number(&json["Attributes"]["ApproximateReceiveCount"]),
+            attempt: Attempt {
+                number: number(&json["Body"]),
+                count: number(&json["Attributes"]["ApproximateReceiveCount"]),
+            },
             receipt_handle: json["ReceiptHandle"].as_str().unwrap().to_owned(),
-        }
-    }
-}
-
-/// Stands in for an SDK's client with unlimited attempts.
-struct Client<'a> {
-    http: reqwest::Client,
-    world: &'a World,
-}
-
-impl<'a> Client<'a> {
-    fn new(world: &'a World) -> Self {
-        // The system's root certificates load slowly.
-        let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
-        let http = http.build().unwrap();
-        Self { http, world }
-    }
-
-    async fn receive(&self) -> Vec<Message> {
-        let request = json!({
-            "MaxNumberOfMessages": MAX_BATCH,
-            "WaitTimeSeconds": 20,
-            "MessageSystemAttributeNames": ["ApproximateReceiveCount"],
-        });
-        let response = self.call(Operation::ReceiveMessage, request).await;
-
-        let messages = response["Messages"].as_array().into_iter().flatten();
-        messages.map(Message::from_json).collect()
-    }
-
-    async fn batch(&self, operation: Operation, entries: Vec<Value>) {
-        if !entries.is_empty() {
-            let response = self.call(operation, json!({ "Entries": entries })).await;
-            assert_eq!(response["Failed"][0], Value::Null);
-        }
-    }
-
-    async fn call(&self, operation: Operation, mut request: Value) -> Value {
-        const MAX_BACKOFF: Duration = Duration::from_secs(5);
-
-        request["QueueUrl"] = self.world.queue_url.as_str().into();
-        // The first delays are the library's, so that the table compares mechanisms, not settings.
-        let mut backoff = match operation {
-            Operation::SendMessageBatch => Duration::from_millis(100),
-            _ => Duration::from_millis(200),
-        };
-
-        loop {
-            let post = self
-                .http
-                .post(&self.world.endpoint)
-                .header("content-type", "application/x-amz-json-1.0")
-                .header("x-amz-target", format!("AmazonSQS.{operation}"))
-                .body(request.to_string());
-            let response = post.send().await.unwrap();
-            let status = response.status();
-            let body = response.bytes().await.unwrap();
-            if status.is_success() {
-                return serde_json::from_slice(&body).unwrap();
-            }
-
-            sleep(backoff * fastrand::u32(80..=120) / 100).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 }

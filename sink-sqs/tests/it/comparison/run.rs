@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::outcome::Outcome;
 use super::situation::{Consumers, Restart, Role, Situation};
 use super::world::{Worker, World};
-use super::{library, plain};
+use super::{bounds, library, plain};
 use crate::clock::runtime_that_skips_idle_time;
 
 /// The simulated time after which a stalled run ends.
-const TIME_LIMIT: Duration = Duration::from_secs(150);
+const TIME_LIMIT: Duration = Duration::from_secs(900);
 
 #[derive(Clone, Copy)]
 pub(super) enum Program {
@@ -20,49 +22,67 @@ pub(super) enum Program {
     Plain,
 }
 
-pub(super) fn run(row: Situation, program: Program) -> Outcome {
+pub(super) fn run(row: Situation, program: Program, seed: u64) -> Outcome {
     // The server's message ids and all jitter derive from this thread's generator.
-    fastrand::seed(1);
+    fastrand::seed(seed);
 
     runtime_that_skips_idle_time().block_on(async {
-        let world = Arc::new(World::new(row).await);
+        let world = Arc::new(World::new(row, seed).await);
         let work = async {
-            match (row.role, program) {
-                (Role::Send, Program::Library) => library::send(&world).await,
-                (Role::Send, Program::Plain) => plain::send(&world).await,
-                (Role::Consume(settings), _) => consume_all(&world, settings, program).await,
+            match row.role {
+                Role::Send { senders } => send_all(&world, senders, program).await,
+                Role::Consume(settings) => consume_all(&world, settings, program).await,
             }
         };
 
         // The outcome reports a stall, so that the other rows still run.
-        let _ = timeout(TIME_LIMIT, work).await;
+        let _ = timeout(TIME_LIMIT + bounds::holding_time(&row), work).await;
         world.outcome()
     })
 }
 
-async fn consume_all(world: &Arc<World>, settings: Consumers, program: Program) {
-    for index in 0..settings.count {
-        let world = Arc::clone(world);
-        let worker = Worker {
-            world,
-            settings,
-            index,
-        };
-        tokio::spawn(run_worker(worker, program));
-    }
+async fn send_all(world: &Arc<World>, senders: u32, program: Program) {
+    let send = async |index| {
+        let is_own = |number: &u32| world.row.key_of(*number) % senders == index;
+        let messages = (0..world.row.messages).filter(is_own).collect();
+        match program {
+            Program::Library => library::send(world, messages).await,
+            Program::Plain => plain::send(world, senders, messages).await,
+        }
+    };
+    join_all((0..senders).map(send)).await;
+}
 
-    world.fill_queue().await;
-    while !world.is_consumed() {
-        sleep(Duration::from_millis(250)).await;
+async fn consume_all(world: &Arc<World>, settings: Consumers, program: Program) {
+    let workers = (0..settings.count).map(|index| Worker {
+        world: Arc::clone(world),
+        settings,
+        index,
+    });
+    let consumed = async {
+        world.fill_queue().await;
+        while !world.is_consumed() {
+            sleep(Duration::from_millis(250)).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        _ = join_all(workers.map(|worker| run_worker(worker, program))) => {}
+        () = consumed => {}
     }
 }
 
+/// Runs a consumer and its replacement. A panic in either fails the test.
 async fn run_worker(worker: Worker, program: Program) {
-    let start = |lifetime| {
+    const FOREVER: Duration = Duration::from_secs(24 * 60 * 60);
+
+    let mut consumers = JoinSet::new();
+    let mut start = |lifetime| {
         let stop_at = Instant::now() + lifetime;
         match program {
-            Program::Library => tokio::spawn(library::consume(worker.clone(), stop_at)),
-            Program::Plain => tokio::spawn(plain::consume(worker.clone(), stop_at)),
+            Program::Library => consumers.spawn(library::consume(worker.clone(), stop_at)),
+            Program::Plain => consumers.spawn(plain::consume(worker.clone(), stop_at)),
         }
     };
 
@@ -73,10 +93,14 @@ async fn run_worker(worker: Worker, program: Program) {
             sleep(at).await;
         }
         Some(Restart::Dropped { at }) => {
-            let consumer = start(TIME_LIMIT);
+            let consumer = start(FOREVER);
             sleep(at).await;
             consumer.abort();
         }
     }
-    start(TIME_LIMIT);
+    start(FOREVER);
+
+    while let Some(ended) = consumers.join_next().await {
+        assert!(!ended.is_err_and(|error| error.is_panic()));
+    }
 }

@@ -1,31 +1,41 @@
 //! The situations. Each row states how it differs from one of the defaults at the top.
 
-use std::time::Duration;
-
 use super::bounds::TradeOff;
-use super::situation::{Arrival, Consumers, Failure, Restart, Role, Situation, Sqs};
+use super::situation::{
+    Action, Api, Arrival, Consumers, Cut, Ending, Failure, Point, Requests, Restart, Role, Shift,
+    Situation, Sqs, millis, seconds,
+};
 
-const SEND: Situation = Situation {
+pub(super) const SEND: Situation = Situation {
     name: "",
-    role: Role::Send,
+    role: Role::Send { senders: 1 },
     fifo_groups: None,
+    is_high_throughput: false,
+    is_named: false,
     max_attempts: None,
+    visibility: seconds(30),
     messages: 1_000,
+    body_bytes: 1,
     arrival: Arrival::Backlog,
     concurrency: 1_000,
     round_trip: millis(100),
+    spread: 0.0,
+    shift: None,
+    uplink_kbit: None,
+    cut: None,
+    is_realistic: false,
     sqs: Sqs::Healthy,
     trade_off: None,
 };
 
-const CONSUME: Situation = Situation {
+pub(super) const CONSUME: Situation = Situation {
     role: Role::Consume(ONE_CONSUMER),
     concurrency: 20,
     round_trip: millis(20),
     ..SEND
 };
 
-const CONSUME_FIFO: Situation = Situation {
+pub(super) const CONSUME_FIFO: Situation = Situation {
     fifo_groups: Some(20),
     max_attempts: Some(5),
     messages: 400,
@@ -33,7 +43,8 @@ const CONSUME_FIFO: Situation = Situation {
     ..CONSUME
 };
 
-const ONE_CONSUMER: Consumers = Consumers {
+pub(super) const ONE_CONSUMER: Consumers = Consumers {
+    api: Api::Consumer,
     count: 1,
     handler_time: millis(10),
     failure: None,
@@ -99,6 +110,44 @@ const SENDING: &[Situation] = &[
         fifo_groups: Some(10),
         messages: 1_500,
         sqs: Sqs::Errors { one_in: 50 },
+        ..SEND
+    },
+    Situation {
+        name: "send FIFO: ten callers of a group",
+        fifo_groups: Some(1),
+        messages: 500,
+        concurrency: 10,
+        round_trip: millis(20),
+        arrival: Arrival::Trickle {
+            interval: millis(2),
+        },
+        ..SEND
+    },
+    Situation {
+        name: "send FIFO: a lone caller",
+        fifo_groups: Some(1),
+        messages: 50,
+        concurrency: 1,
+        round_trip: millis(2),
+        ..SEND
+    },
+    Situation {
+        name: "send FIFO: steady, with a quota",
+        fifo_groups: Some(100),
+        messages: 1_500,
+        concurrency: 30,
+        round_trip: millis(12),
+        is_realistic: true,
+        arrival: Arrival::Trickle {
+            interval: millis(1),
+        },
+        ..SEND
+    },
+    Situation {
+        name: "send: a slow uplink",
+        messages: 200,
+        body_bytes: 1_000,
+        uplink_kbit: Some(100),
         ..SEND
     },
 ];
@@ -169,7 +218,10 @@ const CONSUMING: &[Situation] = &[
         messages: 200,
         max_attempts: Some(3),
         role: Role::Consume(Consumers {
-            failure: Some(Failure::BadMessage { number: 45 }),
+            failure: Some(Failure::BadMessages {
+                first: 45,
+                count: 1,
+            }),
             ..ONE_CONSUMER
         }),
         ..CONSUME
@@ -199,6 +251,28 @@ const CONSUMING: &[Situation] = &[
         }),
         ..CONSUME
     },
+    Situation {
+        name: "consume: a retry is reset",
+        messages: 100,
+        visibility: seconds(900),
+        cut: cut(Action::ChangeVisibility, 0, Point::Before, Ending::Reset),
+        trade_off: Some(TradeOff::AsDrawn),
+        role: Role::Consume(Consumers {
+            failure: Some(Failure::FirstAttempts { one_in: 100 }),
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME
+    },
+    Situation {
+        name: "receive: a poll is silent",
+        messages: 100,
+        cut: cut(Action::Receive, 0, Point::Before, Ending::Silence),
+        role: Role::Consume(Consumers {
+            api: Api::Receive,
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME
+    },
 ];
 
 const CONSUMING_FIFO: &[Situation] = &[
@@ -214,7 +288,6 @@ const CONSUMING_FIFO: &[Situation] = &[
         name: "FIFO: backlog",
         fifo_groups: Some(10),
         messages: 100,
-        trade_off: Some(TradeOff::FifoWithoutBatches),
         ..CONSUME_FIFO
     },
     Situation {
@@ -222,7 +295,6 @@ const CONSUMING_FIFO: &[Situation] = &[
         fifo_groups: Some(1),
         max_attempts: None,
         messages: 50,
-        trade_off: Some(TradeOff::FifoWithoutBatches),
         role: Role::Consume(Consumers {
             handler_time: millis(200),
             restart: Some(Restart::Graceful { at: seconds(3) }),
@@ -312,7 +384,55 @@ const CONSUMING_FIFO: &[Situation] = &[
         concurrency: 4,
         role: Role::Consume(Consumers {
             count: 4,
-            failure: Some(Failure::BadMessage { number: 45 }),
+            failure: Some(Failure::BadMessages {
+                first: 45,
+                count: 1,
+            }),
+            fifo_batches: true,
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME_FIFO
+    },
+    Situation {
+        name: "FIFO: the latency rises",
+        fifo_groups: Some(50),
+        messages: 300,
+        round_trip: millis(50),
+        shift: Some(Shift::Rises { at: millis(15) }),
+        ..CONSUME_FIFO
+    },
+    Situation {
+        name: "FIFO batches: outage, breaker",
+        fifo_groups: Some(4),
+        messages: 300,
+        trade_off: Some(TradeOff::AsDrawn),
+        role: Role::Consume(Consumers {
+            failure: Some(Failure::Outage {
+                from: millis(100),
+                until: seconds(120),
+            }),
+            retry_delay: seconds(1),
+            breaker: true,
+            fifo_batches: true,
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME_FIFO
+    },
+    Situation {
+        name: "FIFO batches: ten bad, breaker",
+        fifo_groups: Some(60),
+        messages: 60,
+        arrival: Arrival::Trickle {
+            interval: millis(1000),
+        },
+        role: Role::Consume(Consumers {
+            count: 3,
+            failure: Some(Failure::BadMessages {
+                first: 10,
+                count: 10,
+            }),
+            retry_delay: seconds(1),
+            breaker: true,
             fifo_batches: true,
             ..ONE_CONSUMER
         }),
@@ -321,13 +441,28 @@ const CONSUMING_FIFO: &[Situation] = &[
 ];
 
 pub(super) fn rows() -> Vec<Situation> {
-    [SENDING, CONSUMING, CONSUMING_FIFO].concat()
+    // The order of two responses decides whether a message is released, so this row is repeated.
+    let restarts = [300, 500, 700, 900, 1_100, 1_300].map(|at| Situation {
+        name: "FIFO: restart with a busy group",
+        fifo_groups: Some(1),
+        messages: 40,
+        spread: 0.3,
+        trade_off: Some(TradeOff::AsDrawn),
+        role: Role::Consume(Consumers {
+            handler_time: millis(100),
+            restart: Some(Restart::Graceful { at: millis(at) }),
+            ..ONE_CONSUMER
+        }),
+        ..CONSUME_FIFO
+    });
+    [SENDING, CONSUMING, CONSUMING_FIFO, &restarts].concat()
 }
 
-const fn millis(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
-
-const fn seconds(count: u64) -> Duration {
-    Duration::from_secs(count)
+const fn cut(action: Action, index: usize, point: Point, ending: Ending) -> Option<Cut> {
+    let action = Some(action);
+    Some(Cut {
+        requests: Requests::One { action, index },
+        point,
+        ending,
+    })
 }

@@ -1,0 +1,117 @@
+//! Outcomes that the library must reach whatever the loop does.
+
+use super::run::{Program, run};
+use super::situation::{
+    Api, Arrival, Consumers, Cut, Ending, Point, Requests, Role, Situation, millis, seconds,
+};
+use super::table::{CONSUME, CONSUME_FIFO, ONE_CONSUMER, SEND};
+use crate::test_size::sized;
+
+#[test]
+fn steady_fifo_sends_stay_within_the_quota() {
+    for senders in sized(vec![1], vec![1, 3]) {
+        for per_second in [500, 1_000] {
+            let row = Situation {
+                role: Role::Send { senders },
+                fifo_groups: Some(100),
+                messages: per_second * sized(5, 15),
+                arrival: Arrival::Trickle {
+                    interval: seconds(1) / per_second,
+                },
+                round_trip: millis(20),
+                is_realistic: true,
+                ..SEND
+            };
+
+            let outcome = run(row, Program::Library, 1);
+            println!("{per_second} messages a second from {senders}: {outcome:?}");
+            assert!(outcome.is_complete());
+            // Processes share the quota, but do not know of each other.
+            assert!(senders > 1 || outcome.p99_wait <= millis(60));
+        }
+    }
+}
+
+#[test]
+fn light_traffic_does_not_wait_for_a_request_slot_after_timeouts() {
+    let row = Situation {
+        messages: 500,
+        arrival: Arrival::Trickle {
+            interval: millis(200),
+        },
+        round_trip: millis(300),
+        cut: Some(Cut {
+            requests: Requests::Until(seconds(40)),
+            point: Point::Before,
+            ending: Ending::Silence,
+        }),
+        ..SEND
+    };
+
+    // Over half of the messages arrive after the outage and its last backoff.
+    let outcome = run(row, Program::Library, 1);
+    assert!(outcome.is_complete());
+    assert!(outcome.median_wait <= millis(305), "{outcome:?}");
+}
+
+#[test]
+fn a_fifo_trickle_costs_one_receive_and_one_delete_per_message() {
+    for interval in [millis(200), seconds(5)] {
+        let row = Situation {
+            messages: 50,
+            concurrency: 50,
+            arrival: Arrival::Trickle { interval },
+            ..CONSUME_FIFO
+        };
+        let outcome = run(row, Program::Library, 1);
+        assert!(
+            outcome.is_complete() && outcome.requests <= 115,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn each_program_survives_one_failure_at_any_of_its_requests() {
+    let consume = |api| {
+        Role::Consume(Consumers {
+            api,
+            ..ONE_CONSUMER
+        })
+    };
+    for role in [SEND.role, consume(Api::Consumer), consume(Api::Receive)] {
+        for fifo_groups in [None, Some(2)] {
+            let healthy = Situation {
+                role,
+                fifo_groups,
+                is_named: true,
+                messages: sized(2, 12),
+                // An empty poll comes first.
+                arrival: Arrival::Burst { at: seconds(7) },
+                ..CONSUME
+            };
+
+            let requests = run(healthy, Program::Library, 1).requests;
+            for cut in (0..requests).flat_map(cuts_of_request) {
+                let row = Situation {
+                    cut: Some(cut),
+                    ..healthy
+                };
+                let outcome = run(row, Program::Library, 1);
+                assert!(outcome.is_complete(), "{outcome:?} in {row:?}");
+            }
+        }
+    }
+}
+
+fn cuts_of_request(index: usize) -> impl Iterator<Item = Cut> {
+    let action = None;
+    let endings = [Ending::Error, Ending::Reset, Ending::Silence].into_iter();
+    endings.flat_map(move |ending| {
+        [Point::Before, Point::After].map(|point| Cut {
+            requests: Requests::One { action, index },
+            point,
+            ending,
+        })
+    })
+}
