@@ -18,11 +18,9 @@ const MIN_IDLE: Duration = Duration::from_millis(2);
 const IDLE_DIVISOR: u32 = 8;
 const MAX_IDLE: Duration = Duration::from_secs(1);
 
-/// A response is prompt if it takes at most two round trips plus this time.
-const PROMPT_MARGIN: Duration = Duration::from_millis(20);
-/// The round trip that is assumed until a response is faster. On a quiet queue every poll waits, so
-/// even the fastest response says nothing about the network.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// A receive that takes longer than this has probably waited for its messages. A threshold that
+/// follows the measured latency would mistake a slower network for an idle queue.
+const MAX_PROMPT: Duration = Duration::from_secs(1);
 
 /// When the next receive can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +44,6 @@ pub(super) struct Intake {
     is_ordered: bool,
     /// The size of a receive, if groups are handled in batches.
     batch: Option<NonZeroUsize>,
-    /// The duration of the fastest receive that returned messages.
-    round_trip: Duration,
     /// The number of receives that may be open.
     window: usize,
     open: usize,
@@ -71,7 +67,6 @@ impl Intake {
             full: max.or(single).map(|max| max.min(concurrency)),
             is_ordered,
             batch: max.filter(|_| Broker::of(subscription).batches_groups),
-            round_trip: MAX_ROUND_TRIP,
             window: 1,
             open: 0,
             reserved: 0,
@@ -132,9 +127,7 @@ impl Intake {
 
         // SQS can return a short response even under a backlog, so only the time shows whether a
         // poll had to wait. A full batch can be slow because of its size.
-        self.round_trip = self.round_trip.min(took);
-        let is_prompt = took <= 2 * self.round_trip + PROMPT_MARGIN;
-        self.window = match is_prompt || self.has_backlog && received > 1 {
+        self.window = match took <= MAX_PROMPT || self.has_backlog && received > 1 {
             true => MAX_WINDOW.min(self.window + 1),
             false => (self.window - 1).max(1),
         };

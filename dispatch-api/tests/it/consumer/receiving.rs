@@ -63,7 +63,8 @@ async fn a_prompt_response_of_any_size_opens_a_receive_and_a_poll_that_waited_cl
     for (millis, open) in [
         (vec![20], 2),
         (vec![20, 20, 50], 4),
-        (vec![20, 20, 200], 2),
+        (vec![5, 200, 200], 4),
+        (vec![20, 20, 2_000], 2),
         (vec![5_000; 3], 1),
     ] {
         let steps = millis
