@@ -25,6 +25,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::delivery::Received;
+use super::source::Broker;
 
 /// The number of consecutive messages that must fail their first delivery to open the breaker.
 const FAILURES_TO_OPEN: usize = 5;
@@ -223,17 +224,18 @@ impl Breaker {
     }
 
     /// Records the start of a handler. The ticket must be passed to [`finish`](Self::finish).
-    pub(super) fn start(&mut self, received: &Received, is_retried_as_copy: bool) -> Ticket {
+    pub(super) fn start(&mut self, received: &Received, broker: Broker) -> Ticket {
         self.last_ticket.0 += 1;
         let ticket = self.last_ticket;
 
         if let State::Closed(first) = &mut self.state {
             let counts = is_first_delivery(received) || {
-                let message = Identity::of(received, is_retried_as_copy);
-                // A consumer that starts during an outage may get only redeliveries. Until its
-                // first success, any message that has not failed here yet therefore counts as a
-                // first delivery.
-                let is_new = !self.has_succeeded && !first.has_failed(&message);
+                let message = Identity::of(received, broker.retries_as_copies);
+                // A consumer that starts during an outage may get only redeliveries, and so does
+                // one that has released the rest of a failed batch. Any message that has not failed
+                // here yet then counts as a first delivery.
+                let may_be_unhandled = !self.has_succeeded || broker.batches_groups;
+                let is_new = may_be_unhandled && !first.has_failed(&message);
                 first.take_released(&message) || is_new
             };
             if counts {
@@ -408,7 +410,7 @@ mod tests {
         fn start(&mut self, count: Option<u32>) -> Ticket {
             let received = Received::new("", "", Lease::unlimited()).with_redelivery_count(count);
             self.breaker.received();
-            self.breaker.start(&received, false)
+            self.breaker.start(&received, Broker::default())
         }
 
         /// Handles one delivery per letter, and returns whether the breaker is open.

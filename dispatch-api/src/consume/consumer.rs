@@ -92,7 +92,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - It opens when the first deliveries of five messages in a row fail, and no later delivery has
 ///   succeeded. Every retry, panic and timeout is a failure. Drops and
 ///   [exempted](super::Received::exempt_from_breaker) deliveries do not count. Until the
-///   consumer's first success, any message that is new to it counts as a first delivery.
+///   consumer's first success, and with [batches](Self#batches-of-a-group), a redelivered message
+///   can count too.
 /// - While it is open, a failed delivery is held: it stays unsettled, with its lease extended, and
 ///   occupies no handler. A last attempt is not held. The consumer keeps receiving, so good messages
 ///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held.

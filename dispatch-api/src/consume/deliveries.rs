@@ -297,9 +297,7 @@ impl<H: Handler> Deliveries<H> {
             if let Some(Ready { group, delivery }) = self.ready.pop_front() {
                 self.handlers += 1;
                 let broker = self.broker;
-                let ticket = self
-                    .breaker
-                    .start(delivery.received(), broker.retries_as_copies);
+                let ticket = self.breaker.start(delivery.received(), broker);
                 let group = group.map(match broker.batches_groups {
                     true => Group::Batched,
                     false => Group::Handling,

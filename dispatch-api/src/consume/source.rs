@@ -173,6 +173,7 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
 
 /// The properties of a subscription that affect its deliveries.
 #[derive(Clone, Copy)]
+#[cfg_attr(test, derive(Default))]
 pub(super) struct Broker {
     pub(super) is_ordered: bool,
     pub(super) locks_groups: bool,
