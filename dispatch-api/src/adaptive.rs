@@ -92,6 +92,8 @@ struct Measurement {
 struct Overload {
     at: Instant,
     ceiling: f64,
+    /// How long the failed request took.
+    latency: Duration,
     /// The overload is inferred only from errors, which may have another cause.
     is_presumed: bool,
 }
@@ -196,6 +198,21 @@ impl AdaptiveLimit {
         }
     }
 
+    /// Raises a limit that timeouts have lowered, if this success shows that more requests would
+    /// finish in time even on a shared link. Light traffic would otherwise never raise it.
+    pub(crate) fn recover(&mut self, sample: Sample, now: Instant) {
+        if let Some(overload) = &mut self.overload {
+            let in_time = overload
+                .latency
+                .div_duration_f64(2 * (now - sample.departed));
+            let safe = in_time.min(INITIAL_LIMIT as f64);
+            if safe > overload.ceiling {
+                overload.ceiling = safe;
+                self.limit = self.limit.max(safe);
+            }
+        }
+    }
+
     /// Records a timeout or a throttle. The event does not lower the limit below `floor`.
     pub(crate) fn overloaded(&mut self, sample: Sample, floor: usize, now: Instant) {
         if self.overload.is_some_and(|last| sample.departed <= last.at) {
@@ -250,6 +267,7 @@ impl AdaptiveLimit {
         self.overload = Some(Overload {
             at: now,
             ceiling: (in_flight * 0.75).max(floor),
+            latency: now - sample.departed,
             is_presumed,
         });
         self.measurement = None;

@@ -33,6 +33,9 @@ pub struct BatchSettings {
     /// A batch that is not full is sent only while fewer requests than this are in flight. Until
     /// then it keeps filling. Default: no limit other than the one for all requests.
     pub max_inflight_partial: Option<NonZeroUsize>,
+    /// A batch that is not full keeps filling until this long after the previous batch was sent,
+    /// unless it is flushed. Use it for a destination whose quota counts requests. Default zero.
+    pub partial_interval: Duration,
 }
 
 impl Default for BatchSettings {
@@ -47,6 +50,7 @@ impl Default for BatchSettings {
             max_inflight: NonZeroUsize::new(8).expect("8 is not zero"),
             adaptive_inflight: false,
             max_inflight_partial: None,
+            partial_interval: Duration::ZERO,
         }
     }
 }

@@ -140,6 +140,8 @@ pub(crate) struct EncodedMessage {
     pub(crate) size: usize,
     /// The host's attempt number, counted from 1.
     pub(crate) attempt: NonZeroU32,
+    /// Whether a throttle gives it the same backoff as its batch, so that the retry is a batch too.
+    pub(crate) shares_jitter: bool,
     pub(crate) sink: Arc<SendingSink>,
     /// The caller's span, if this is a direct delivery that waits in the batcher.
     pub(crate) direct_caller: Option<Box<Span>>,
@@ -160,6 +162,7 @@ impl EncodedMessage {
             has_deduplication_id: fields.deduplication_id.is_some(),
             size: fields.size,
             attempt,
+            shares_jitter: false,
             sink: Arc::clone(sink),
             direct_caller: None,
         }

@@ -44,9 +44,8 @@ const APPLICATION_LINGER_MS: u64 = 1;
 /// Its initial limit on requests in flight, which carries a tenant's 1,024 sends in one round trip.
 const APPLICATION_REQUESTS: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
 
-/// With this many requests in flight, it sends only full batches to a FIFO queue, whose quota
-/// counts requests.
-const APPLICATION_PARTIAL_REQUESTS: usize = 8;
+/// The interval between its partial batches to a FIFO queue, which allows 300 requests a second.
+const APPLICATION_FIFO_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Its backoff after a throttle stops growing at this attempt, just below a sender's own maximum.
 const APPLICATION_BACKOFF_STEPS: NonZeroU32 = NonZeroU32::new(4).expect("4 is not zero");
@@ -151,8 +150,8 @@ impl SqsSink {
     /// access. It uses the ordinary [AWS credentials](crate#credentials).
     ///
     /// The sink sends each payload as it is ([`Format::Raw`]). An idle sink sends at once, and a
-    /// busy one lets a batch fill for 1 ms. The limit on requests in flight starts at 128, and
-    /// adapts to the queue.
+    /// busy one lets a batch fill for 1 ms, or as long as the request quota of a FIFO queue
+    /// requires. The limit on requests in flight starts at 128, and adapts to the queue.
     ///
     /// # Errors
     ///
@@ -242,8 +241,9 @@ impl SqsSink {
                 services.adaptive_concurrency() && options.batch_max_inflight.is_none();
             if purpose == Purpose::Application && batch.adaptive_inflight {
                 batch.max_inflight = APPLICATION_REQUESTS;
-                batch.max_inflight_partial = NonZeroUsize::new(APPLICATION_PARTIAL_REQUESTS)
-                    .filter(|_| config.queue.is_fifo());
+                if config.queue.is_fifo() {
+                    batch.partial_interval = APPLICATION_FIFO_INTERVAL;
+                }
             }
             if is_eager {
                 batch.linger = Duration::from_millis(APPLICATION_LINGER_MS);
@@ -373,7 +373,8 @@ impl SqsSink {
             Purpose::Application => ctx.attempt_number().min(APPLICATION_BACKOFF_STEPS),
         };
         with_fields(&self.config, envelope, ctx, |fields| {
-            let message = EncodedMessage::new(&fields, attempt, &self.sending);
+            let mut message = EncodedMessage::new(&fields, attempt, &self.sending);
+            message.shares_jitter = self.purpose == Purpose::Application;
             // On a standard queue, a message group affects fairness but not order.
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());
             (message, ordering_key)

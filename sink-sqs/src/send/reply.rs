@@ -38,14 +38,18 @@ pub(super) fn read_batch_reply(
     messages: &[EncodedMessage],
 ) -> (Vec<Answer>, usize) {
     let reply = &context.exchange.reply;
-    // Messages that are throttled together get the same backoff, so that their retry is a batch too.
-    let draw = LazyCell::new(|| context.services.draw());
+    let shared = LazyCell::new(|| context.services.draw());
+    let draw = |message: &EncodedMessage| match message.shares_jitter {
+        true => *shared,
+        false => context.services.draw(),
+    };
+
     let response: BatchResponse = match (reply.status, parse_reply(&reply.body)) {
         (200, Ok(response)) => response,
         (status, _) => {
             let error = |message| match status {
                 200 => reply.identify(not_json()),
-                _ => request_error(context, message, messages.len(), *draw),
+                _ => request_error(context, message, messages.len(), draw(message)),
             };
             return (
                 messages.iter().map(|message| Err(error(message))).collect(),
@@ -68,7 +72,7 @@ pub(super) fn read_batch_reply(
     for entry in response.failed {
         let error = match message_at(entry.index) {
             Some(message) => {
-                let error = sending(context, message, *draw).entry_error(&entry);
+                let error = sending(context, message, draw(message)).entry_error(&entry);
                 explain_missing_id(error, reply, message)
             }
             None => not_json(),

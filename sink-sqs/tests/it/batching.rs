@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dispatch_api::plugin::{DrainReport, HostServices};
 use dispatch_api::{Outcome, Sink as _};
+use futures_util::future::join_all;
 use sink_sqs::{HttpOptions, SinkOptions, SqsSink};
 use sink_testkit::sqs::{Answer, Fault, Operation, SqsServer};
 use tokio::time::Instant;
@@ -42,6 +43,25 @@ async fn a_413_is_cut_in_two_and_a_lone_message_that_gets_one_is_too_large() {
     bench.fault(too_large());
     let alone = bench.deliver_all(vec![numbered(10)]).await;
     assert_eq!(codes(&alone), ["MessageTooLarge"]);
+}
+
+#[tokio::test]
+async fn throttled_entries_share_their_jitter_only_at_an_applications_sink() {
+    let bench = Bench::standard().await;
+    bench.fault(Fault::answer(Answer::new(http::StatusCode::TOO_MANY_REQUESTS)).always());
+    let (url, services) = (
+        bench.server.queue_url(QUEUE),
+        HostServices::new().with_seed(1),
+    );
+    let application = SqsSink::for_queue_with(&url, config(&url), &services).unwrap();
+
+    for (sink, distinct) in [(sink_of(config(&url), &services), 10), (application, 1)] {
+        let (hooks, ctx) = (ten(), attempt(1));
+        let answers = join_all(hooks.iter().map(|hook| sink.deliver(hook, &ctx))).await;
+        let mut delays = Vec::from_iter(answers.into_iter().map(|it| it.unwrap_err().class()));
+        delays.dedup();
+        assert_eq!(delays.len(), distinct, "{delays:?}");
+    }
 }
 
 #[tokio::test]
