@@ -154,7 +154,7 @@ const SETTLEMENT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// Retries end at `until`, the time at which the message would be redelivered, and after one minute
 /// at most. A settlement that may have taken effect is retried only if it `is_idempotent`, as an
-/// acknowledgement is.
+/// acknowledgement is. For a delayed retry, use [`repeat_settlement_within`].
 ///
 /// # Errors
 ///
@@ -168,16 +168,43 @@ pub async fn repeat_settlement<F>(
 where
     F: Future<Output = Result<(), SinkError>>,
 {
+    let hidden_for = if is_idempotent {
+        Duration::MAX
+    } else {
+        Duration::ZERO
+    };
+    repeat_settlement_within(until, services, hidden_for, settle).await
+}
+
+/// Like [`repeat_settlement`], for a settlement that keeps the message from other receivers for
+/// `hidden_for`: the delay of a retry, or `Duration::MAX` for an acknowledgement.
+///
+/// Retries also end that long after the start of the first attempt that may have taken effect,
+/// because another receiver may then have the message.
+///
+/// # Errors
+///
+/// Returns the error of the last attempt.
+pub async fn repeat_settlement_within<F>(
+    until: Option<Instant>,
+    services: &HostServices,
+    hidden_for: Duration,
+    settle: impl Fn() -> F,
+) -> Result<(), SinkError>
+where
+    F: Future<Output = Result<(), SinkError>>,
+{
     let latest = Instant::now() + SETTLEMENT_RETRY_TIMEOUT;
-    let latest = until.map_or(latest, |until| until.min(latest));
+    let mut latest = until.map_or(latest, |until| until.min(latest));
     let mut attempt = NonZeroU32::MIN;
 
     loop {
+        let began = Instant::now();
         let Err(error) = settle().await else {
             return Ok(());
         };
-        if !is_idempotent && error.outcome() == Outcome::Unknown {
-            return Err(error);
+        if error.outcome() == Outcome::Unknown {
+            latest = latest.min(began + hidden_for.min(SETTLEMENT_RETRY_TIMEOUT));
         }
 
         let own = throttle_after(attempt, services.draw());

@@ -28,7 +28,9 @@ mod tally;
 mod task;
 
 pub use self::consumer::Consumer;
-pub use self::delivery::{Delivery, Received, Settlement, repeat_settlement};
+pub use self::delivery::{
+    Delivery, Received, Settlement, repeat_settlement, repeat_settlement_within,
+};
 pub use self::error::{SettleError, SourceError};
 pub use self::handler::{Handler, Observer};
 pub use self::health::ConsumerHealth;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Delivery, Received, SettleError, Settlement, SourceError, repeat_settlement,
+    Delivery, Received, SettleError, Settlement, SourceError, repeat_settlement_within,
 };
 use dispatch_api::plugin::RuntimeThread;
 use tokio::time::Instant;
@@ -23,9 +23,6 @@ pub(super) struct SettleContext {
     pub(super) settler: Settler,
     pub(super) visibility: VisibilityExtender<QueueCalls>,
     pub(super) attempt_limit: AttemptLimit,
-    /// How long a message stays hidden after it is released unhandled. If nonzero, it outlasts
-    /// concurrent long polls, each of which could receive the message and use up an attempt.
-    pub(super) hidden_when_given_back: Duration,
     /// Gives every settlement the same jitter, so that those of a failed request also share its
     /// retries.
     pub(super) jitter_seed: u64,
@@ -134,7 +131,9 @@ impl SqsDelivery {
             receipt_handle: Arc::clone(&self.receipt_handle),
             visibility_timeout: self.visibility_timeout(settlement),
         };
-        let is_delete = change.visibility_timeout.is_none();
+        let hidden_for = change
+            .visibility_timeout
+            .map_or(Duration::MAX, Duration::from_secs);
         let until = self.received.lease().until();
         let services = settler.queue.api.services.clone();
         let services = services.with_seed(self.context.jitter_seed);
@@ -146,7 +145,7 @@ impl SqsDelivery {
             may_defer && is_ours && !visibility.is_idle()
         };
         let settle = || settler.settle(&change, may_wait);
-        let settled = repeat_settlement(until, &services, is_delete, settle).await;
+        let settled = repeat_settlement_within(until, &services, hidden_for, settle).await;
         settled.map_err(|error| match is_receipt_handle_gone(&error) {
             true => SettleError::Lost(Some(error.into())),
             false => error.into(),
@@ -165,8 +164,9 @@ impl Delivery for SqsDelivery {
     }
 
     async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
-        let hidden = self.context.hidden_when_given_back;
-        self.finish(Settlement::RetryAfter(hidden), false).await
+        // The metrics count a release as `retry_after`.
+        self.finish(Settlement::RetryAfter(Duration::ZERO), false)
+            .await
     }
 
     async fn ack_deferred(self: Box<Self>) -> Result<(), SettleError> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::plugin::{HostServices, Problems};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog};
 use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
 
@@ -75,6 +75,10 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// | `RetryAfter` | `ChangeMessageVisibility` | The message becomes visible after the delay, which is rounded up to whole seconds and ends at most 12 hours after the receive. |
 /// | `Drop` | `DeleteMessage` | The message is deleted. |
 /// | None | None | The message becomes visible when its visibility timeout expires. |
+///
+/// A failed visibility change is retried too. If it may have taken effect, the retries end with its
+/// delay, because another receiver may then have the message. After a failed settlement, the
+/// message may stay hidden until its visibility timeout expires.
 ///
 /// On the last attempt that a redrive policy allows, `RetryAfter` and `Drop` make the message
 /// visible immediately instead. The next receive then moves it to the dead-letter queue.
@@ -143,6 +147,7 @@ pub struct SqsQueue {
     pub(crate) sender: Arc<OnceLock<Sender>>,
     /// Serves [`SqsQueue::receive`]. A consumer opens its own.
     subscription: Arc<Mutex<Option<Opening>>>,
+    retried: Arc<RateLimitedLog>,
 }
 
 impl SqsQueue {
@@ -202,6 +207,7 @@ impl SqsQueue {
             resolved_url: Arc::default(),
             sender: Arc::default(),
             subscription: Arc::default(),
+            retried: Arc::default(),
         })
     }
 
@@ -322,11 +328,8 @@ impl SqsQueue {
             );
         }
 
-        let time_limit = format!(
-            "the receive timeout is {} s (wait_ms plus {} s)",
-            (wait + RECEIVE_MARGIN).as_secs(),
-            RECEIVE_MARGIN.as_secs(),
-        );
+        let margin = RECEIVE_MARGIN.as_secs();
+        let time_limit = format!("a receive times out {margin} s after the end of its wait");
         let client = self.client.clone().with_time_limit(&time_limit);
         let receiving = SqsApi {
             client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),

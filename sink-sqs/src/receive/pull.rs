@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{Batch, Source as _, SourceError, SubscriptionPlan};
+use dispatch_api::plugin::ErrorChain;
 use dispatch_api::retry::throttle_after;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
@@ -16,8 +17,11 @@ use super::SqsQueue;
 use super::subscription::SqsSubscription;
 use crate::options::whole_seconds;
 
-/// Even a call that does not wait retries for this long, so that one error does not fail it.
-const MIN_RETRY_TIME: Duration = Duration::from_secs(1);
+/// A call makes this many attempts however long they take, as the AWS SDK does.
+const MIN_ATTEMPTS: u32 = 3;
+
+/// The longest backoff before one of those attempts, once the call's own time has run out.
+const MAX_LATE_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The shortest wait of a long poll.
 const MIN_WAIT: Duration = Duration::from_secs(1);
@@ -75,7 +79,7 @@ impl SqsQueue {
     /// The call waits up to `wait`, rounded up to whole seconds, for a first message, and returns an
     /// empty batch if none arrives. It then collects more with one-second polls until it has `max`,
     /// `wait` has elapsed, or a response is empty. It awaits its last poll, so it can take a second
-    /// longer than `wait`, or ten more if SQS is silent. A `wait` of zero makes one short poll,
+    /// longer than `wait`, or more if requests fail. A `wait` of zero makes one short poll,
     /// which can miss messages. `max` may exceed ten, and `wait` the `wait_ms` of one poll.
     ///
     /// On a FIFO queue, it returns the first response with messages, because their groups are
@@ -91,8 +95,9 @@ impl SqsQueue {
     /// # Errors
     ///
     /// Fails at once if `max` is 0, the queue or the credentials are missing, or access to the
-    /// queue or its KMS key is denied. Transient errors are retried within `wait`, or within a
-    /// second if it is zero. A call that has collected messages returns them instead of an error.
+    /// queue or its KMS key is denied. Transient errors are logged and retried within `wait`, and
+    /// get at least three attempts even if that takes longer. A call that has collected messages returns
+    /// them instead of an error.
     ///
     /// # Cancel safety
     ///
@@ -124,14 +129,14 @@ impl SqsQueue {
             }
             result
         };
-        self.retry_within(wait.max(MIN_RETRY_TIME), attempt).await
+        self.retry_within(wait, attempt).await
     }
 
     /// Returns the approximate numbers of messages. It needs `sqs:GetQueueAttributes`.
     ///
     /// # Errors
     ///
-    /// Fails if the request does. Transient errors are retried within a second.
+    /// Fails if the request does. Transient errors get three attempts.
     pub async fn depth(&self) -> Result<Depth, SourceError> {
         const VISIBLE: &str = "ApproximateNumberOfMessages";
         const IN_FLIGHT: &str = "ApproximateNumberOfMessagesNotVisible";
@@ -142,7 +147,7 @@ impl SqsQueue {
             api.named_attributes(url, &[VISIBLE, IN_FLIGHT, DELAYED])
                 .await
         };
-        let attributes = self.retry_within(MIN_RETRY_TIME, attempt).await?;
+        let attributes = self.retry_within(Duration::ZERO, attempt).await?;
 
         Ok(Depth {
             visible: attributes.number(VISIBLE)?,
@@ -194,11 +199,16 @@ impl SqsQueue {
             if let ErrorClass::RetryAfter(requested) = error.class() {
                 backoff = backoff.max(requested);
             }
-            if backoff >= limit.saturating_sub(began.elapsed()) {
+            let left = limit.saturating_sub(began.elapsed());
+            if number.get() >= MIN_ATTEMPTS && backoff >= left {
                 return Err(error);
             }
 
-            sleep(backoff).await;
+            if let Some(count) = self.retried.due() {
+                let (queue, error) = (self.name(), ErrorChain(&error));
+                tracing::warn!(queue, count, %error, "a request failed; retrying");
+            }
+            sleep(backoff.min(left.max(MAX_LATE_BACKOFF))).await;
             number = number.saturating_add(1);
         }
     }

@@ -26,6 +26,9 @@ const MAX_DEFERRAL: Duration = Duration::from_secs(1);
 /// A batch that is not full waits while this many requests are in flight.
 const MAX_PARTIAL_REQUESTS: usize = 8;
 
+/// The most requests that one batcher has in flight. Each needs a connection.
+const MAX_REQUESTS: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
+
 /// The deletion of a message, or the change of its visibility timeout.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
@@ -100,9 +103,9 @@ impl Settler {
         settings.linger = MAX_DEFERRAL.min(visibility_timeout / 4);
         settings.max_entries = NonZeroUsize::new(MAX_BATCH_ENTRIES).expect("a batch has entries");
         settings.max_inflight_partial = NonZeroUsize::new(MAX_PARTIAL_REQUESTS);
+        settings.max_inflight = MAX_REQUESTS;
 
-        // The number of unsettled deliveries already bounds the queue and the requests.
-        settings.max_inflight = NonZeroUsize::MAX;
+        // The number of unsettled deliveries already bounds the queue.
         settings.max_bytes = usize::MAX;
         settings.queue_max_entries = usize::MAX;
         settings.queue_max_tenant_entries = usize::MAX;

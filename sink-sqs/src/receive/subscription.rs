@@ -86,10 +86,6 @@ impl SqsSubscription {
             visibility: VisibilityExtender::new(calls.clone(), queue.visibility_timeout, telemetry),
             settler: Settler::new(calls, queue.settles_in_batches, queue.visibility_timeout),
             attempt_limit: queue.attempt_limit,
-            hidden_when_given_back: match is_single {
-                true => queue.wait + Duration::from_secs(1),
-                false => Duration::ZERO,
-            },
             jitter_seed: queue
                 .api
                 .services

@@ -7,8 +7,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 use sink_sqs::{Batch, HostServices, Outgoing, QueueOptions, Settlement, SqsQueue};
+use sink_testkit::conformance::Observer;
 use sink_testkit::doubles::MemoryQueue;
-use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
+use sink_testkit::sqs::{Answer, ErrorCode, Fault, Hold, Operation, SqsServer};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::bench::names;
@@ -222,6 +223,55 @@ async fn a_batch_of_500_is_hidden_for_three_visibility_timeouts_and_deleted_in_5
         sink_sqs::Depth::default()
     );
     assert_eq!(server.requests_of(Operation::DeleteMessageBatch).len(), 50);
+}
+
+#[tokio::test]
+async fn acknowledging_a_large_batch_has_at_most_128_requests_in_flight() {
+    count_only_idle_time();
+    let sqs = Consuming::standard().await;
+    let queue = by_name(&sqs.server, "hooks");
+    for _ in 0..1_350 {
+        sqs.send("x").await;
+    }
+    let batch = queue.receive(1_350, 600 * SECOND).await.unwrap();
+
+    let hold = Hold::new();
+    let held = Fault::wait_before_storing(hold.gate()).always();
+    sqs.server.fault(Operation::DeleteMessageBatch, held);
+    let acking = tokio::spawn(batch.ack());
+    hold.arrivals(128).await;
+    timeout(SECOND / 5, hold.arrivals(129)).await.unwrap_err();
+
+    hold.release();
+    acking.await.unwrap().unwrap();
+    assert!(sqs.stored().is_empty());
+}
+
+#[tokio::test]
+async fn a_call_makes_three_attempts_however_long_they_take_and_logs_its_retries() {
+    count_only_idle_time();
+    let observer = Observer::new();
+    let _listening = observer.listen();
+    let sqs = Consuming::standard().await;
+    let options = QueueOptions {
+        timeout_ms: Some(1_000),
+        ..sqs.queue()
+    };
+    let queue = SqsQueue::new(options, &HostServices::new()).unwrap();
+
+    sqs.server.fault(None, Fault::silence().times(2));
+    queue.depth().await.unwrap();
+    assert!(
+        observer
+            .warnings()
+            .concat()
+            .contains("a request failed; retrying")
+    );
+
+    sqs.server
+        .fault(Operation::ReceiveMessage, Fault::reset().always());
+    queue.receive(1, Duration::ZERO).await.unwrap_err();
+    assert_eq!(sqs.count(Operation::ReceiveMessage), 3);
 }
 
 #[tokio::test]

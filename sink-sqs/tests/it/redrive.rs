@@ -147,14 +147,19 @@ async fn a_fifo_queue_with_a_redrive_policy_declared_here_or_not_brings_a_messag
 }
 
 #[tokio::test]
-async fn what_goes_back_unhandled_stays_hidden_from_the_receives_that_are_open_beside_it() {
+async fn a_release_outside_a_shutdown_costs_one_attempt_and_does_not_pause_the_group() {
     let queue = Consuming::fifo().await;
+    drop(queue.open_with_redrive(2).await);
     queue.send_to_group("group", "hook").await;
-    let subscription = queue.open_with_redrive(5).await;
+    let subscription = queue.open_as(|it| it.wait_ms = Some(20_000)).await;
     let delivery = receive_one(&subscription).await;
-    delivery.give_back().await.unwrap();
-    // One second longer than the long-poll wait, which is zero here.
-    assert_eq!(queue.changes(), [1]);
+
+    let (again, released) = tokio::join!(receive_one(&subscription), delivery.give_back());
+    released.unwrap();
+    assert_eq!(queue.changes(), [0]);
+    assert_eq!(again.received().redelivery_count(), Some(2));
+    again.ack().await.unwrap();
+    assert!(queue.server.messages("dead.fifo").unwrap().is_empty());
 }
 
 #[tokio::test]

@@ -111,6 +111,30 @@ async fn an_ack_that_fails_is_repeated_while_its_message_is_held() {
 }
 
 #[tokio::test]
+async fn a_retry_with_an_unknown_outcome_is_repeated_only_within_its_delay() {
+    count_only_idle_time();
+    let failed = Fault::answer(Answer::error(ErrorCode::InternalFailure));
+    let throttled = Fault::answer(Answer::error(ErrorCode::RequestThrottled));
+    for (fault, delay, kind, requests) in [
+        (&failed, 600, "ok", 2),
+        (&Fault::reset().after_storing(), 600, "ok", 2),
+        (&Fault::silence(), 600, "ok", 2),
+        (&Fault::silence(), 1, "unknown", 1),
+        (&failed, 0, "unknown", 1),
+        (&throttled, 0, "ok", 2),
+    ] {
+        let queue = Consuming::standard().await;
+        queue.send("hook").await;
+        let subscription = queue.open_as(|it| it.timeout_ms = Some(1_000)).await;
+        let delivery = receive_one(&subscription).await;
+        queue.server.fault(CHANGE, fault.clone());
+
+        assert_eq!(kinds(&[delivery.retry_after(delay * SECOND).await]), [kind]);
+        assert_eq!(queue.changes(), vec![u64::from(delay); requests]);
+    }
+}
+
+#[tokio::test]
 async fn a_settlement_that_fails_for_good_says_whether_it_may_have_taken_effect() {
     let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
     let throttled = Fault::answer(Answer::error(ErrorCode::RequestThrottled));

@@ -8,7 +8,9 @@ use async_nats::HeaderMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::SinkError;
-use dispatch_api::consume::{Delivery, Received, SettleError, Settlement, repeat_settlement};
+use dispatch_api::consume::{
+    Delivery, Received, SettleError, Settlement, repeat_settlement_within,
+};
 
 use super::api::{ConsumerApi, ReplyTo};
 use super::dead_letter::{DeadLetter, headers_of_copy};
@@ -49,13 +51,13 @@ impl NatsDelivery {
     /// After an error the original may be redelivered, and the copy may already be stored.
     pub(super) async fn move_to_dead_letter(&self) -> Result<(), SettleError> {
         let Some(policy) = &self.dead_letter else {
-            return self.send_settlement(Bytes::from_static(b"+TERM")).await;
+            return self.send_settlement(Settlement::Drop).await;
         };
         let copied = self.copy(&policy.subject).await;
         let code = copied.as_ref().map_or_else(SinkError::code, |()| "");
         self.api.meter.dead_lettered(code);
         copied.map_err(SettleError::from)?;
-        self.send_settlement(Bytes::from_static(b"+TERM")).await
+        self.send_settlement(Settlement::Drop).await
     }
 
     async fn copy(&self, subject: &str) -> Result<(), SinkError> {
@@ -67,30 +69,32 @@ impl NatsDelivery {
     }
 
     async fn apply_settlement(&self, settlement: Settlement) -> Result<(), SettleError> {
-        let kind = match settlement {
-            Settlement::Ack => Bytes::from_static(b"+ACK"),
-            Settlement::RetryAfter(delay) if !delay.is_zero() => {
-                let delay = delay.min(MAX_DELAY).as_nanos();
-                Bytes::from(format!("-NAK {{\"delay\":{delay}}}"))
-            }
-            Settlement::Retry | Settlement::RetryAfter(_) => Bytes::from_static(b"-NAK"),
-            Settlement::Drop if self.received.is_last_attempt() => {
-                if self.received.lease().is_lost() {
-                    return Err(SettleError::Lost(None));
-                }
-                return self.move_to_dead_letter().await;
-            }
-            Settlement::Drop => Bytes::from_static(b"+TERM"),
-        };
-        self.send_settlement(kind).await
+        if settlement != Settlement::Drop || !self.received.is_last_attempt() {
+            return self.send_settlement(settlement).await;
+        }
+        if self.received.lease().is_lost() {
+            return Err(SettleError::Lost(None));
+        }
+        self.move_to_dead_letter().await
     }
 
     /// Stops extending the lease, sends the final acknowledgement and waits for its confirmation.
-    async fn send_settlement(&self, kind: Bytes) -> Result<(), SettleError> {
-        let is_ack = kind.starts_with(b"+ACK");
+    async fn send_settlement(&self, settlement: Settlement) -> Result<(), SettleError> {
+        let (kind, hidden_for) = match settlement {
+            Settlement::Ack => (Bytes::from_static(b"+ACK"), Duration::MAX),
+            Settlement::RetryAfter(delay) if !delay.is_zero() => {
+                let nanos = delay.min(MAX_DELAY).as_nanos();
+                (Bytes::from(format!("-NAK {{\"delay\":{nanos}}}")), delay)
+            }
+            Settlement::Retry | Settlement::RetryAfter(_) => {
+                (Bytes::from_static(b"-NAK"), Duration::ZERO)
+            }
+            Settlement::Drop => (Bytes::from_static(b"+TERM"), Duration::ZERO),
+        };
+
         // After the lease is lost, a nak or term would affect another receiver's delivery. An ack
         // is still correct, because the message was handled.
-        if !self.lease.end().await && !is_ack {
+        if !self.lease.end().await && settlement != Settlement::Ack {
             return Err(SettleError::Lost(None));
         }
         let acknowledge = || {
@@ -98,8 +102,9 @@ impl NatsDelivery {
             self.api.settle(&self.reply, kind.clone(), deadline)
         };
         let until = self.received.lease().until();
-        let confirmed = repeat_settlement(until, &self.api.services, is_ack, acknowledge).await;
-        confirmed.map_err(SettleError::from)
+        let confirmed =
+            repeat_settlement_within(until, &self.api.services, hidden_for, acknowledge);
+        confirmed.await.map_err(SettleError::from)
     }
 }
 
