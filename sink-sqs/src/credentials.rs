@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use aws_credential_types::credential_feature::AwsCredentialFeature;
@@ -12,19 +13,15 @@ use dispatch_api::plugin::Fingerprint;
 pub(crate) struct Credentials {
     keys: aws_credential_types::Credentials,
     role_arn: Option<Arc<str>>,
-    /// The keys are written in the options, the environment or a profile.
-    is_static: bool,
+    /// The keys are written in the options or the environment, or a reload has returned them again.
+    /// Clones share it, so that a rejected request sees the result of the reload that it caused.
+    is_static: Arc<AtomicBool>,
 }
 
 impl From<aws_credential_types::Credentials> for Credentials {
     fn from(keys: aws_credential_types::Credentials) -> Self {
-        use AwsCredentialFeature::{CredentialsEnvVars, CredentialsProfile};
-
-        let sources = keys.get_property::<Vec<AwsCredentialFeature>>();
-        let is_literal = |source: &_| matches!(source, CredentialsEnvVars | CredentialsProfile);
         Self {
-            is_static: keys.expiry().is_none()
-                && sources.is_some_and(|it| it.iter().all(is_literal)),
+            is_static: Arc::default(),
             keys,
             role_arn: None,
         }
@@ -46,14 +43,22 @@ impl Credentials {
             provider,
         );
         Self {
-            is_static: true,
+            is_static: Arc::new(true.into()),
             ..keys.into()
+        }
+    }
+
+    /// Marks both sets as static if a reload has returned the same keys, without an expiry.
+    pub(crate) fn record_reload(&self, reloaded: &Self) {
+        if !reloaded.is_temporary() && self.fingerprint() == reloaded.fingerprint() {
+            self.is_static.store(true, Relaxed);
+            reloaded.is_static.store(true, Relaxed);
         }
     }
 
     /// Whether this error code of AWS says that keys have expired which nothing will refresh.
     pub(crate) fn have_expired_for_good(&self, code: &str) -> bool {
-        self.is_static && code == "ExpiredToken"
+        self.is_static.load(Relaxed) && code == "ExpiredToken"
     }
 
     pub(crate) fn is_valid(&self, at: SystemTime) -> bool {

@@ -54,6 +54,10 @@ impl HostIdentity {
     /// If it fails, requests fail as transient. The error quotes a `CredentialsError::not_loaded` or
     /// `invalid_configuration`, and an I/O error among the causes. Any other text is withheld,
     /// because it may contain secrets.
+    ///
+    /// Give temporary keys their expiry time. Without it, a send
+    /// [fails promptly](crate#missing-or-rejected-credentials) if the provider returns the same
+    /// expired keys again.
     #[must_use]
     pub fn new(provider: impl ProvideCredentials + 'static) -> Self {
         Self {

@@ -74,9 +74,14 @@
 //!
 //! ### Missing or rejected credentials
 //!
-//! Missing credentials cause a transient error, and a warning once a minute. A `Sender` returns
-//! this error without retrying, and likewise an invalid profile, an expired SSO login and expired
-//! static keys.
+//! Missing credentials cause a transient error, and a warning once a minute. A `Dispatcher` retries
+//! all of the following, but a `Sender` and the calls of [`SqsQueue`] fail promptly:
+//!
+//! - Missing credentials, an invalid profile or an expired SSO login.
+//! - A failure of a `credential_process` that has never succeeded. After a success, its failures
+//!   are retried. The error never quotes the output of the process.
+//! - Keys that AWS reports as expired, if they have no expiry time and a reload returns the same
+//!   keys.
 //!
 //! If AWS rejects the credentials, the client reloads them, and sends the request again if they
 //! have changed. When a session gets `AccessDenied`, the client reloads at most once every 30
@@ -126,6 +131,7 @@
 //! | A retry that a consumer's circuit breaker holds | A retry never returns before its delay. | After a crash, it returns when its lease expires. |
 //! | Error codes | Codes are spelled as SQS sends them. | Equivalent codes have [one name](#errors). |
 //! | `InvalidSignature`, `IncompleteSignature` | They are transient. | They are config errors, like `SignatureDoesNotMatch` and `MissingAuthenticationToken`. |
+//! | `SignatureDoesNotMatch` with the text "Signature expired" or "Signature not yet current" | It is a config error. | It is `RequestExpired`, which is transient, because the keys are correct. |
 //! | A direct delivery to a FIFO queue | It is sent immediately. | It first waits for the earlier messages of its group. |
 //! | Shared batches | Sinks with the same queue and credentials share batches. | On a standard queue, their settings must match too. |
 //! | Digests | The body's digest is verified. | The attributes' digest is also verified, if the response has one. |

@@ -303,6 +303,10 @@ impl Shared {
         state.is_forced = false;
         match loaded {
             Ok(credentials) => {
+                if let Some(previous) = &state.current {
+                    previous.credentials.record_reload(&credentials);
+                }
+
                 // The jitter separates sessions that were created together.
                 let lifetime = credentials.remaining(now);
                 state.current = Some(Current {

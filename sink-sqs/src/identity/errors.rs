@@ -13,6 +13,10 @@ pub(super) const HOST_STEP: &str = "cannot load the host identity";
 
 pub(super) const APPLICATION: &str = "the application's provider";
 
+/// Ends the error of a `credential_process`, which has the same code as those of other providers.
+pub(super) const PROCESS_FAILED: &str = "the profile's credential_process failed: run its command \
+    to see why; its output is withheld because it may contain secrets";
+
 /// The code of a request whose role is waiting for its turn at STS.
 pub(crate) const PENDING: &str = "CredentialsPending";
 
@@ -48,6 +52,7 @@ pub(super) fn pending(role_arn: &str) -> SinkError {
 pub(super) fn provider_failed(error: &CredentialsError, provider: &str) -> SinkError {
     let in_full = || ErrorChain(error).to_string().replace("\n  ", "; ");
     let why = match (io_cause(error), error) {
+        _ if causes(error).any(is_from_process) => PROCESS_FAILED.to_owned(),
         (Some(cause), _) => cause,
         (None, CredentialsError::CredentialsNotLoaded(_)) if provider == APPLICATION => {
             // Without the usual advice, because the provider replaces the environment's keys.
@@ -64,6 +69,12 @@ pub(super) fn provider_failed(error: &CredentialsError, provider: &str) -> SinkE
         (None, _) => "its error is withheld because it may contain secrets".to_owned(),
     };
     unavailable(format!("{HOST_STEP} from {provider}: {why}"))
+}
+
+/// The SDK has no type for these errors, so only their texts identify them.
+fn is_from_process(cause: &(dyn Error + 'static)) -> bool {
+    let text = cause.to_string();
+    text.starts_with("Error retrieving credentials") && text.contains("external process")
 }
 
 pub(super) fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {

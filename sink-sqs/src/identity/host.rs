@@ -1,6 +1,7 @@
 //! The host identity: the application's provider, the environment's keys, or the AWS SDK's chain.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::backend::Backend;
 use super::cache::Source;
-use super::errors::{host_timed_out, invalid_credentials};
+use super::errors::{PROCESS_FAILED, host_timed_out, invalid_credentials};
 use crate::credentials::{Credentials, TOKEN_RULE, is_token};
 use crate::host_identity::HostIdentity;
 
@@ -22,6 +23,7 @@ pub(super) struct HostSource {
     pub(super) has_profile: bool,
     pub(super) backend: Arc<dyn Backend>,
     pub(super) services: HostServices,
+    pub(super) has_succeeded: AtomicBool,
 }
 
 impl HostSource {
@@ -45,7 +47,16 @@ impl HostSource {
 impl Source for HostSource {
     async fn load(&self) -> Result<Credentials, SinkError> {
         let found = timeout(LOAD_TIMEOUT, self.find()).await;
-        found.unwrap_or_else(|_| Err(host_timed_out(LOAD_TIMEOUT)))
+        let found = found.map_err(|_| host_timed_out(LOAD_TIMEOUT))?;
+
+        // A process that has worked may recover by itself. Any other usually needs a login.
+        let has_succeeded = self.has_succeeded.fetch_or(found.is_ok(), Relaxed);
+        match found {
+            Err(error) if !has_succeeded && error.text().ends_with(PROCESS_FAILED) => {
+                Err(error.lasting())
+            }
+            found => found,
+        }
     }
 
     fn overdue(&self, waited: Duration) -> SinkError {

@@ -217,6 +217,7 @@ fn caller(
         has_profile,
         backend: Arc::clone(backend),
         services: services.clone(),
+        has_succeeded: false.into(),
     };
     let log = failure_log(services);
     Provider::Cached(Lease::new(shared(services, &key, || {

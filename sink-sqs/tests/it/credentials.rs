@@ -21,6 +21,11 @@ pub(crate) const ROLE: &str = "arn:aws:iam::123456789012:role/sender";
 /// reads the process environment. Returns the servers and the file in the child, and `None` in the
 /// parent.
 pub(crate) async fn alone() -> Option<(World, PathBuf)> {
+    alone_with(&[]).await
+}
+
+/// Like [`alone`], with additional environment variables.
+pub(crate) async fn alone_with(variables: &[(&str, &str)]) -> Option<(World, PathBuf)> {
     const OWN: &str = "SINK_SQS_TEST_CONFIGURATION";
     if let Some(file) = std::env::var_os(OWN) {
         let (world, file) = (World::new().await, PathBuf::from(file));
@@ -31,14 +36,12 @@ pub(crate) async fn alone() -> Option<(World, PathBuf)> {
     let name = format!("sink-sqs-{}-{test}", std::process::id());
     let file = std::env::temp_dir().join(name);
     let path = file.to_str().unwrap();
-    run_again(
-        &test,
-        &[
-            (OWN, path),
-            ("AWS_CONFIG_FILE", path),
-            ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
-        ],
-    );
+    let files = [
+        (OWN, path),
+        ("AWS_CONFIG_FILE", path),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+    ];
+    run_again(&test, &[&files[..], variables].concat());
     std::fs::remove_file(&file).unwrap();
     None
 }

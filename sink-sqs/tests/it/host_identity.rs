@@ -125,6 +125,37 @@ async fn a_providers_failure_is_transient_and_names_the_provider() {
     }
 }
 
+#[tokio::test]
+async fn expired_keys_are_lasting_only_without_an_expiry_and_if_a_reload_returns_them() {
+    fn without_expiry(number: usize) -> Credentials {
+        Credentials::new(format!("KEY{number}"), "secret", None, None, "vault")
+    }
+
+    type Case = (&'static str, fn(usize) -> provider::Result, bool);
+    let cases: [Case; 3] = [
+        ("other keys", |call| Ok(without_expiry(call)), false),
+        ("the same keys with an expiry", |_| session(1), false),
+        ("the same keys", |_| Ok(without_expiry(1)), true),
+    ];
+    for (name, provide, is_lasting) in cases {
+        let app = App::new(provide).await;
+        let body = json!({"__type": "ExpiredTokenException"});
+        let expired = Fault::answer(Answer::json(StatusCode::FORBIDDEN, &body));
+        app.server.fault(None, expired.always());
+
+        // The second delivery follows too soon for another reload.
+        let sink = app.sink();
+        for _ in 0..2 {
+            let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
+            assert_eq!(
+                (error.class(), error.code(), error.is_lasting()),
+                (ErrorClass::Transient, "ExpiredToken", is_lasting),
+                "{name}"
+            );
+        }
+    }
+}
+
 /// The default destination is a hash of the key. Outboxes store it, and deduplication ids use it.
 #[test]
 fn the_key_of_a_sink_is_the_same_after_a_restart() {

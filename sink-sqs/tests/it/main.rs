@@ -19,6 +19,8 @@ mod consuming_secrets;
 mod consuming_soak;
 mod consuming_telemetry;
 #[cfg(feature = "default-chain")]
+mod credential_process;
+#[cfg(feature = "default-chain")]
 mod credentials;
 mod delivery;
 mod environment;
