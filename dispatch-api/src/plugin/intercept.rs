@@ -22,13 +22,34 @@ use crate::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
 /// An interceptor delivers only to `inner`. Routes do not know of any other sink that it holds, and
 /// may drain that sink while it is in use. To combine sinks, see
 /// [`BuiltSink::new`](super::BuiltSink::new).
+///
+/// # Task-locals
+///
+/// A send whose caller stops polling it, as a `buffered` stream does, can
+/// [continue on another task](crate::Sender::send). It keeps the caller's span, but not the caller's
+/// task-locals. Read them with [`try_with`](tokio::task::LocalKey::try_with), because `with` and
+/// `get` would panic there, and the send would fail with `SinkPanicked`. Put data that a delivery
+/// requires in the message, for example as an attribute.
+///
+/// # Recalled deliveries
+///
+/// `inner` returns a transient error with the code `Recalled` if a message must wait for an earlier
+/// one, for example after a failed request to a FIFO queue. The message was not sent, and the caller
+/// delivers it again. Return this error at once and unchanged, and do not count it as a failure.
+///
+/// An interceptor that treats it like any other error loses no message, but has these effects:
+///
+/// | The interceptor | Effect |
+/// |---|---|
+/// | Retries | Each retry is recalled too, and delays the message's group. Always limit the number of retries. |
+/// | Replaces the error | The message is delivered again only if the new error is retryable. |
+/// | Falls back to another sink | That sink may return `Recalled` too, or store the message ahead of earlier ones. |
 #[async_trait]
 pub trait Interceptor: Send + Sync + 'static {
     /// Handles one delivery, usually by passing it to `inner`.
     ///
     /// A sink orders deliveries by their first poll. To preserve its order, await nothing before
-    /// `inner.deliver`. Return an error with the code `Recalled` as it is: the message was not
-    /// sent, and the caller delivers it again after an earlier one.
+    /// `inner.deliver`. Return [`Recalled`](Interceptor#recalled-deliveries) unchanged.
     ///
     /// An envelope's id also identifies its body in the claim check and in deduplication, so an
     /// envelope with another body needs a new id.

@@ -181,7 +181,7 @@ impl Sender {
     /// An interceptor, or another sink that [may read task-locals](Sink::may_read_task_locals),
     /// runs in the caller's task for as long as possible. Its sends move to the background only if
     /// they are not polled for about 200 ms while another send, a swap or a drain waits for them,
-    /// or after a quarter of their timeout.
+    /// or if they risk timing out, which is never in the first quarter of their timeout.
     pub fn send<M: Into<Outgoing>>(
         &self,
         message: M,

@@ -54,7 +54,7 @@ struct State {
     /// No send has a poll outstanding, so a tick need not look at each one.
     is_quiet: bool,
     /// A blocked send has given up, perhaps too soon to respond to the probes, or an overdue one
-    /// has used a quarter of its time.
+    /// has used half of its time.
     is_urgent: bool,
 }
 
@@ -352,7 +352,7 @@ impl Watched {
     }
 
     fn is_running_out_of_time(&self, now: Instant) -> bool {
-        matches!(self.kind, Kind::Send { deadline } if now - self.began > (deadline - self.began) / 4)
+        matches!(self.kind, Kind::Send { deadline } if now - self.began > (deadline - self.began) / 2)
     }
 
     fn has_responded(&self, probed_at: Instant) -> bool {

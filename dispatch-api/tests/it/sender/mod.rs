@@ -1,5 +1,6 @@
 //! The limits, retries and errors of a `Sender`, on a paused clock.
 
+mod interceptors;
 mod load;
 mod order;
 mod polling;
