@@ -303,6 +303,10 @@ on_elasticmq() {
     python3 scripts/integration/aws_mode.py "$(scripts/run_tests.py --path sink-sqs/conformance_live)"
 }
 
+stage_realistic() {
+    scripts/integration/realistic_sqs.sh "$(scripts/run_tests.py --path sink-sqs/conformance_live)" 1 2
+}
+
 ## Before a release
 
 stage_semver() {
