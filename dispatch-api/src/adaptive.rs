@@ -15,9 +15,10 @@
 //! seconds.
 //!
 //! If requests repeatedly time out or are throttled, and more than one in 20 does, the limit is
-//! halved, and stays below its old value for 10 seconds. Other errors halve it when they exceed
-//! one in 10, because some destinations shed load with them. They leave it at its initial value or
-//! more if they also occur without load, if tenants share the sink, or if the sink batches.
+//! halved, and stays below its old value for 10 seconds unless it recovers. Other errors halve it
+//! when they exceed one in 10, because some destinations shed load with them. They leave it at its
+//! initial value or more if they also occur without load, if tenants share the sink, or if the sink
+//! batches.
 
 use std::time::Duration;
 
@@ -92,8 +93,6 @@ struct Measurement {
 struct Overload {
     at: Instant,
     ceiling: f64,
-    /// How long the failed request took.
-    latency: Duration,
     /// The overload is inferred only from errors, which may have another cause.
     is_presumed: bool,
 }
@@ -198,18 +197,13 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Raises a limit that timeouts have lowered, if this success shows that more requests would
-    /// finish in time even on a shared link. Light traffic would otherwise never raise it.
-    pub(crate) fn recover(&mut self, sample: Sample, now: Instant) {
-        if let Some(overload) = &mut self.overload {
-            let in_time = overload
-                .latency
-                .div_duration_f64(2 * (now - sample.departed));
-            let safe = in_time.min(INITIAL_LIMIT as f64);
-            if safe > overload.ceiling {
-                overload.ceiling = safe;
-                self.limit = self.limit.max(safe);
-            }
+    /// Raises a limit that timeouts have lowered to `requests`, or to [`INITIAL_LIMIT`] if that is
+    /// less. Light traffic would otherwise never raise it.
+    pub(crate) fn recover(&mut self, requests: f64) {
+        let requests = requests.min(INITIAL_LIMIT as f64);
+        if let Some(overload) = self.overload.as_mut().filter(|it| it.ceiling < requests) {
+            overload.ceiling = requests;
+            self.limit = self.limit.max(requests);
         }
     }
 
@@ -267,7 +261,6 @@ impl AdaptiveLimit {
         self.overload = Some(Overload {
             at: now,
             ceiling: (in_flight * 0.75).max(floor),
-            latency: now - sample.departed,
             is_presumed,
         });
         self.measurement = None;

@@ -150,7 +150,9 @@ class Follower:
         await node.request("POST", self.SOURCES, self._definition)
 
     async def wait_until_known(self, node: Node) -> None:
-        await node.wait_for(f"/v1/sources?search={self.TENANT}", lambda it: it["entries"])
+        await node.wait_for(
+            f"/v1/sources?search={self.TENANT}", lambda it: it["entries"]
+        )
 
     async def send(self, node: Node) -> None:
         sender = HttpSender(self._bed, node)

@@ -133,6 +133,7 @@
 //! | `InvalidSignature`, `IncompleteSignature` | They are transient. | They are config errors, like `SignatureDoesNotMatch` and `MissingAuthenticationToken`. |
 //! | `SignatureDoesNotMatch` with the text "Signature expired" or "Signature not yet current" | It is a config error. | It is `RequestExpired`, which is transient, because the keys are correct. |
 //! | A direct delivery to a FIFO queue | It is sent immediately. | It first waits for the earlier messages of its group. |
+//! | Throttled entries of a batch | Each has its own backoff. | With `for_queue`, they share one, so that their retry is a batch too. |
 //! | Shared batches | Sinks with the same queue and credentials share batches. | On a standard queue, their settings must match too. |
 //! | Digests | The body's digest is verified. | The attributes' digest is also verified, if the response has one. |
 //! | The deduplication id | It is the hook's id, with a suffix for a replay. | It can also have a suffix for the sink, so that a FIFO queue does not drop a second sink's copy or a backlog that was moved to it. |

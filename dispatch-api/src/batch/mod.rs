@@ -1,6 +1,7 @@
 //! Batching: combines many deliveries into few requests, and returns one result per delivery.
 
 mod entry;
+mod feedback;
 mod queue;
 mod reply;
 mod settings;

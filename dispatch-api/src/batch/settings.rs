@@ -33,8 +33,9 @@ pub struct BatchSettings {
     /// A batch that is not full is sent only while fewer requests than this are in flight. Until
     /// then it keeps filling. Default: no limit other than the one for all requests.
     pub max_inflight_partial: Option<NonZeroUsize>,
-    /// A batch that is not full keeps filling until this long after the previous batch was sent,
-    /// unless it is flushed. Use it for a destination whose quota counts requests. Default zero.
+    /// While requests are in flight, a batch that is not full keeps filling until this long after
+    /// the previous one was sent, unless it is flushed. Use it for a destination whose quota counts
+    /// requests. Default zero.
     pub partial_interval: Duration,
 }
 

@@ -10,7 +10,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::entry::BatchSender;
-use super::queue::{Batch, Feedback, Next, Queue, Reserved};
+use super::feedback::Feedback;
+use super::queue::{Batch, Next, Queue, Reserved};
 use super::reply::Answer;
 use super::settings::BatchSettings;
 use crate::departure::{Departure, RoundTrip};

@@ -6,7 +6,7 @@
 //!    └───────── a success ─────────┴────────────────────────────┘
 //! ```
 //!
-//! A row is a run of consecutive failures of first deliveries.
+//! A row is a run of consecutive failures of first deliveries, or of those that count as such.
 //!
 //! While the breaker is open, the consumer holds failed deliveries instead of settling them, so
 //! that they use no more attempts. The consumer keeps receiving, so that a good message is not

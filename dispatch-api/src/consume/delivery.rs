@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::error::SettleError;
 use super::lease::Lease;
@@ -195,16 +195,15 @@ where
     F: Future<Output = Result<(), SinkError>>,
 {
     let latest = Instant::now() + SETTLEMENT_RETRY_TIMEOUT;
-    let mut latest = until.map_or(latest, |until| until.min(latest));
+    let latest = until.map_or(latest, |until| until.min(latest));
     let mut attempt = NonZeroU32::MIN;
+    let mut visible_at = None;
 
-    loop {
-        let began = Instant::now();
-        let Err(error) = settle().await else {
-            return Ok(());
-        };
+    let mut began = Instant::now();
+    let mut result = settle().await;
+    while let Err(error) = result {
         if error.outcome() == Outcome::Unknown {
-            latest = latest.min(began + hidden_for.min(SETTLEMENT_RETRY_TIMEOUT));
+            visible_at = visible_at.or(began.checked_add(hidden_for));
         }
 
         let own = throttle_after(attempt, services.draw());
@@ -213,13 +212,21 @@ where
             ErrorClass::Transient => own,
             ErrorClass::Config | ErrorClass::Permanent => return Err(error),
         };
-        if latest.saturating_duration_since(Instant::now()) <= pause {
+        let end = visible_at.map_or(latest, |at: Instant| at.min(latest));
+        if end.saturating_duration_since(Instant::now()) <= pause {
             return Err(error);
         }
 
         sleep(pause).await;
         attempt = attempt.saturating_add(1);
+        began = Instant::now();
+        result = match visible_at {
+            // An attempt can wait in a batcher, and must not be sent late.
+            Some(at) => timeout_at(at, settle()).await.map_err(|_| error)?,
+            None => settle().await,
+        };
     }
+    Ok(())
 }
 
 /// This function exists only to fail the build if `Delivery` can no longer be a trait object.

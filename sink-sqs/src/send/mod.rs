@@ -150,8 +150,8 @@ impl SqsSink {
     /// access. It uses the ordinary [AWS credentials](crate#credentials).
     ///
     /// The sink sends each payload as it is ([`Format::Raw`]). An idle sink sends at once, and a
-    /// busy one lets a batch fill for 1 ms, or as long as the request quota of a FIFO queue
-    /// requires. The limit on requests in flight starts at 128, and adapts to the queue.
+    /// busy one lets a batch fill for 1 ms, or slightly longer to stay within a FIFO queue's default
+    /// quota. The limit on requests in flight starts at 128, and adapts to the queue.
     ///
     /// # Errors
     ///
@@ -241,9 +241,9 @@ impl SqsSink {
                 services.adaptive_concurrency() && options.batch_max_inflight.is_none();
             if purpose == Purpose::Application && batch.adaptive_inflight {
                 batch.max_inflight = APPLICATION_REQUESTS;
-                if config.queue.is_fifo() {
-                    batch.partial_interval = APPLICATION_FIFO_INTERVAL;
-                }
+            }
+            if purpose == Purpose::Application && config.queue.is_fifo() {
+                batch.partial_interval = APPLICATION_FIFO_INTERVAL;
             }
             if is_eager {
                 batch.linger = Duration::from_millis(APPLICATION_LINGER_MS);

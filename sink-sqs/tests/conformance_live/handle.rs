@@ -12,8 +12,7 @@ use serde_json::json;
 use sink_sqs::{
     Batch, Consumer, ConsumerSettings, Depth, HostServices, Outgoing, Received, SqsQueue,
 };
-use sink_testkit::conformance::__private::ExtraCase;
-use sink_testkit::conformance::{Checked, Failure, FixtureError, check, check_eq};
+use sink_testkit::conformance::{Checked, ExtraCase, Failure, FixtureError, check, check_eq};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -62,15 +61,16 @@ pub(crate) fn cases(queues: &Arc<Queues>) -> Vec<ExtraCase> {
     for (mode, suffix) in [("standard-handle", ""), ("fifo-handle", ".fifo")] {
         for (number, case) in CASES.iter().enumerate() {
             let queues = Arc::clone(queues);
-            cases.push(ExtraCase {
-                name: format!("{mode}::{}", case.id),
-                rule: case.rule,
-                run: Box::new(move || {
-                    let name = format!("{}handle-{number}{suffix}", queues.prefix);
-                    let subject = Subject::new(&queues, &name);
-                    Box::pin(async move { (case.run)(&subject?).await })
-                }),
-            });
+            let run = move || {
+                let name = format!("{}handle-{number}{suffix}", queues.prefix);
+                let subject = Subject::new(&queues, &name);
+                async move { (case.run)(&subject?).await }
+            };
+            cases.push(ExtraCase::new(
+                format!("{mode}::{}", case.id),
+                case.rule,
+                run,
+            ));
         }
     }
     cases

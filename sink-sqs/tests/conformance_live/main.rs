@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::{io, thread};
 
-use sink_testkit::conformance::__private::main_with;
+use sink_testkit::conformance::main_with;
 use sink_testkit::conformance::{self, FixtureError};
 use sink_testkit::sqs::{Credentials, RecordLimit, SqsServer};
 use tokio::sync::oneshot;

@@ -120,6 +120,7 @@ async fn a_retry_with_an_unknown_outcome_is_repeated_only_within_its_delay() {
         (&Fault::reset().after_storing(), 600, "ok", 2),
         (&Fault::silence(), 600, "ok", 2),
         (&Fault::silence(), 1, "unknown", 1),
+        (&Fault::silence().times(2), 2, "unknown", 2),
         (&failed, 0, "unknown", 1),
         (&throttled, 0, "ok", 2),
     ] {

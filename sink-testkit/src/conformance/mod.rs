@@ -217,17 +217,11 @@ pub use observe::{Listening, Observer};
 pub use profile::{Batching, Capability, Clock, ErrorRow, KeyParts, Profile};
 pub use proxy::{FaultProxy, FrameOrder, FrameReader, Wire};
 pub use run::run_case;
-pub use runner::main;
+pub use runner::{ExtraCase, main, main_with};
 pub(crate) use script::Script;
 pub use script::{ProxyRequest, Stage};
 
 pub use crate::sqs::{Gate, Hold};
-
-/// Items for this workspace only, without a compatibility promise.
-#[doc(hidden)]
-pub mod __private {
-    pub use super::runner::{ExtraCase, main_with};
-}
 
 /// Returns the cases for a mode with this profile, in report order, including those that do not
 /// apply to it.

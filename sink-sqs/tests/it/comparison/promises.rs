@@ -2,7 +2,8 @@
 
 use super::run::{Program, run};
 use super::situation::{
-    Api, Arrival, Consumers, Cut, Ending, Point, Requests, Role, Situation, millis, seconds,
+    Api, Arrival, Consumers, Cut, Ending, Failure, Point, Requests, Role, Situation, millis,
+    seconds,
 };
 use super::table::{CONSUME, CONSUME_FIFO, ONE_CONSUMER, SEND};
 use crate::test_size::sized;
@@ -35,7 +36,7 @@ fn steady_fifo_sends_stay_within_the_quota() {
 #[test]
 fn light_traffic_does_not_wait_for_a_request_slot_after_timeouts() {
     let row = Situation {
-        messages: 500,
+        messages: 700,
         arrival: Arrival::Trickle {
             interval: millis(200),
         },
@@ -69,6 +70,38 @@ fn a_fifo_trickle_costs_one_receive_and_one_delete_per_message() {
             "{outcome:?}"
         );
     }
+}
+
+#[test]
+fn good_messages_flow_beside_and_behind_ten_bad_ones_in_fifo_batches() {
+    let row = Situation {
+        role: Role::Consume(Consumers {
+            count: 3,
+            failure: Some(Failure::BadMessages {
+                first: 40,
+                count: 10,
+            }),
+            retry_delay: seconds(1),
+            breaker: true,
+            fifo_batches: true,
+            ..ONE_CONSUMER
+        }),
+        fifo_groups: Some(40),
+        messages: 300,
+        arrival: Arrival::Trickle {
+            interval: millis(200),
+        },
+        ..CONSUME_FIFO
+    };
+
+    let outcome = run(row, Program::Library, 1);
+    assert!(
+        outcome.is_complete() && outcome.dead_letters == 10,
+        "{outcome:?}"
+    );
+    assert!(outcome.median_wait <= millis(50), "{outcome:?}");
+    // A bad message blocks its own group during its attempts, which take about 15 seconds.
+    assert!(outcome.longest_wait <= seconds(30), "{outcome:?}");
 }
 
 #[test]

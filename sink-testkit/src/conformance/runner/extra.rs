@@ -9,17 +9,29 @@ use super::Play;
 use crate::conformance::run::on_a_runtime;
 use crate::conformance::{Checked, Clock};
 
-/// A case without a fixture. It shares the suite's filters, threads and summary.
+/// A plugin's own case, for [`main_with`](super::main_with). It has no fixture, but shares the
+/// suite's filters, threads and summary.
+#[non_exhaustive]
 pub struct ExtraCase {
-    /// The test's name, in the form `mode::case`.
-    pub name: String,
-    /// The rule as a sentence.
-    pub rule: &'static str,
-    /// Runs the case, on its own runtime with a real clock.
-    pub run: Box<dyn Fn() -> LocalBoxFuture<'static, Checked> + Send>,
+    name: String,
+    rule: &'static str,
+    run: Box<dyn Fn() -> LocalBoxFuture<'static, Checked> + Send>,
 }
 
 impl ExtraCase {
+    /// Creates a case from a name of the form `mode::case`, and its rule as a sentence. `run` is
+    /// called on the case's own runtime, which has a real clock.
+    pub fn new<F>(name: String, rule: &'static str, run: impl Fn() -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Checked> + 'static,
+    {
+        Self {
+            name,
+            rule,
+            run: Box::new(move || Box::pin(run())),
+        }
+    }
+
     pub(super) fn into_play(self) -> Play {
         let Self { name, rule, run } = self;
         Play {

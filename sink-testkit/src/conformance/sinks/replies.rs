@@ -218,7 +218,8 @@ async fn each_sink_has_its_own_timeout(context: &Context<'_>) -> Checked {
     let mut options = context.fixture.options(&destination);
     options["timeout_ms"] = (SHORT.as_millis() as u64).into();
     let hasty = context.producer_with(destination, options)?;
-    hasty.connect().await?;
+    // A correct sink may need longer than this timeout to connect.
+    let _ = hasty.control("connect").await;
     let patient = hasty.connected_with_timeout(LONG).await?;
 
     let hold = Hold::new();
