@@ -450,6 +450,8 @@ impl Source for SqsQueue {
         match error.status() {
             // `RequestThrottled` has status 403, and `ThrottlingException` 400.
             Some(_) if matches!(error.class(), ErrorClass::RetryAfter(_)) => true,
+            // The connection can also fail after the status has arrived.
+            Some(_) if matches!(error.code(), "ConnectionLost" | "Timeout") => true,
             // 501 comes from a server that does not implement SQS.
             Some(status) => matches!(status, 408 | 429 | 500 | 502..),
             None => {

@@ -144,16 +144,16 @@ impl SqsQueue {
 
         let attempt = || async {
             let (api, url) = (self.api(), self.url().await?);
-            api.named_attributes(url, &[VISIBLE, IN_FLIGHT, DELAYED])
-                .await
+            let attributes = api
+                .named_attributes(url, &[VISIBLE, IN_FLIGHT, DELAYED])
+                .await?;
+            Ok(Depth {
+                visible: attributes.number(VISIBLE)?,
+                in_flight: attributes.number(IN_FLIGHT)?,
+                delayed: attributes.number(DELAYED)?,
+            })
         };
-        let attributes = self.retry_within(Duration::ZERO, attempt).await?;
-
-        Ok(Depth {
-            visible: attributes.number(VISIBLE)?,
-            in_flight: attributes.number(IN_FLIGHT)?,
-            delayed: attributes.number(DELAYED)?,
-        })
+        self.retry_within(Duration::ZERO, attempt).await
     }
 
     fn opening(&self) -> MutexGuard<'_, Option<Opening>> {

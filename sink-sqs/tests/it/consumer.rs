@@ -206,13 +206,15 @@ async fn until_empty_polls_for_two_seconds_at_most() {
 }
 
 #[tokio::test]
-async fn a_throttled_open_is_retried() {
+async fn an_open_that_is_throttled_or_cut_off_is_retried() {
     let queue = filled(1).await;
     let throttled = Fault::answer(Answer::error(ErrorCode::RequestThrottled));
-    queue.server.fault(Operation::GetQueueAttributes, throttled);
-    let source = SqsQueue::new(queue.queue(), &HostServices::new()).unwrap();
-    let error = source.open(&SubscriptionPlan::new()).await.unwrap_err();
-    assert!(source.is_unavailable(&error), "{error}");
+    for fault in [throttled, Fault::truncated()] {
+        queue.server.fault(Operation::GetQueueAttributes, fault);
+        let source = SqsQueue::new(queue.queue(), &HostServices::new()).unwrap();
+        let error = source.open(&SubscriptionPlan::new()).await.unwrap_err();
+        assert!(source.is_unavailable(&error), "{error}");
+    }
 }
 
 #[tokio::test]
