@@ -9,15 +9,13 @@ use dispatch_api::ErrorClass;
 use dispatch_api::plugin::ErrorChain;
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use serde_json::json;
-use sink_sqs::{
-    Batch, Consumer, ConsumerSettings, Depth, HostServices, Outgoing, Received, SqsQueue,
-};
+use sink_sqs::{Batch, Consumer, Depth, HostServices, Outgoing, Received, SqsQueue};
 use sink_testkit::conformance::{Checked, ExtraCase, Failure, FixtureError, check, check_eq};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::queues::Queues;
-use crate::service::Client;
+use crate::service::{Client, Kind};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time in which expected messages must arrive.
@@ -148,7 +146,11 @@ impl Subject {
         };
         let done = timeout(TIMEOUT, handled.wait_for(|numbers| is_complete(numbers)));
         let queue = self.queue.clone().fifo_batches(true);
-        let running = Consumer::new(ConsumerSettings::default()).run_until(queue, handler, done);
+
+        // Moto can split a FIFO group between concurrent receives.
+        let is_moto = matches!(&self.queues.service.kind, Kind::Emulator(name) if name == "moto");
+        let consumer = Consumer::default().concurrency(if is_moto { 1 } else { 8 });
+        let running = consumer.run_until(queue, handler, done);
         let report = running.await.map_err(failed("run_until"))?;
 
         check_eq("settlements without a result", &0, &report.unsettled)?;

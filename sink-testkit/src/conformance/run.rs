@@ -56,7 +56,7 @@ pub(super) fn run_case_within(
         for _ in 1..INEXACT_ATTEMPTS {
             match attempt() {
                 Err(failure) if failure.kind() == FailureKind::Subject => {
-                    progress.repeat_after(failure)
+                    progress.repeat_after(failure);
                 }
                 result => return result,
             }

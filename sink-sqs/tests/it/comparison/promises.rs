@@ -57,16 +57,18 @@ fn light_traffic_does_not_wait_for_a_request_slot_after_timeouts() {
 
 #[test]
 fn a_fifo_trickle_costs_one_receive_and_one_delete_per_message() {
-    for interval in [millis(200), seconds(5)] {
+    // The polls that are open at the end count too. Their number varies with a short interval, so
+    // that run is longer.
+    for (interval, messages) in [(millis(200), 200), (seconds(5), 50)] {
         let row = Situation {
-            messages: 50,
+            messages,
             concurrency: 50,
             arrival: Arrival::Trickle { interval },
             ..CONSUME_FIFO
         };
         let outcome = run(row, Program::Library, 1);
         assert!(
-            outcome.is_complete() && outcome.requests <= 115,
+            outcome.is_complete() && outcome.requests <= 2 * messages as usize * 115 / 100,
             "{outcome:?}"
         );
     }
