@@ -11,7 +11,7 @@ use super::clock::Timestamp;
 use super::limits::{DEDUPLICATION_WINDOW, VISIBILITY};
 use super::message::{Receipt, StoredMessage, Visibility};
 use super::queue_attributes::QueueAttributes;
-use super::realism::{LARGE_BACKLOG, Realism, Treatment};
+use super::realism::{Counts, LARGE_BACKLOG, Realism, Treatment};
 use super::record::Operation;
 use super::tags::Tags;
 
@@ -45,14 +45,6 @@ pub(crate) struct Queue {
     group_heads: BTreeMap<u64, u64>,
     /// The earliest time at which a message can exceed the retention period.
     next_expiry: Timestamp,
-}
-
-/// The number of messages in each state.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) visible: usize,
-    pub(crate) delayed: usize,
-    pub(crate) in_flight: usize,
 }
 
 /// The result of a receive that had an attempt id.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Timestamp;
-use super::queue::Counts;
 use super::record::Operation;
 
 /// Responses get no fuller beyond this number of visible messages.
@@ -22,6 +21,14 @@ pub(crate) enum Treatment {
     /// The default, and always that of [`SqsServer::call`](super::SqsServer::call).
     Exact,
     Realistic,
+}
+
+/// The number of messages in each state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) visible: usize,
+    pub(crate) delayed: usize,
+    pub(crate) in_flight: usize,
 }
 
 #[derive(Debug)]
