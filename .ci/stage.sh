@@ -225,9 +225,24 @@ stage_test() {
 
 # These tests share one server and keep every core busy. More of them at once, or a checkpoint that
 # waits for the disk, only triggers the product's timeouts. They crash processes, never the machine.
+with_servers() { # COMMAND...
+    RUST_TEST_THREADS=8 POSTGRES_OPTIONS='-c fsync=off' scripts/with_postgres.sh scripts/with_nats.sh "$@"
+}
+
+stage_servers() {
+    with_servers .ci/stage.sh on_servers
+}
+
+on_servers() {
+    step "the store and the plugins"
+    scripts/run_tests.py dispatcher/dispatcher 'sink-*' -- --ignored
+
+    step "the stored formats and the interfaces of every release"
+    scripts/run_tests.py dispatcher/it -- --ignored compat::
+}
+
 stage_ignored() {
-    RUST_TEST_THREADS=8 POSTGRES_OPTIONS='-c fsync=off' \
-        scripts/with_postgres.sh scripts/with_nats.sh scripts/run_tests.py '*' -- --ignored
+    with_servers scripts/run_tests.py '*' -- --ignored
 }
 
 stage_examples() {
