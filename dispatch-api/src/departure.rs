@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::error::{ErrorClass, Outcome, SinkError};
@@ -18,6 +19,9 @@ use crate::error::{ErrorClass, Outcome, SinkError};
 /// A gate never reopens, so a delivery cannot overtake an earlier one that was recalled.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate(Arc<AtomicU64>);
+
+/// The gates of a send, which usually has one group.
+pub(crate) type Gates = SmallVec<[Gate; 1]>;
 
 impl Default for Gate {
     fn default() -> Self {
@@ -127,7 +131,7 @@ enum Owner {
     Sender {
         number: u64,
         /// Empty if the sink keeps no order.
-        gates: Vec<Gate>,
+        gates: Gates,
         time: TimeLimit,
     },
 }
@@ -137,7 +141,7 @@ impl Departure {
         Self::of(Owner::Dispatcher(gate))
     }
 
-    pub(crate) fn of_send(number: u64, gates: Vec<Gate>, time: TimeLimit) -> Self {
+    pub(crate) fn of_send(number: u64, gates: Gates, time: TimeLimit) -> Self {
         Self::of(Owner::Sender {
             number,
             gates,

@@ -191,13 +191,13 @@ pub struct Envelope {
 #[derive(Clone)]
 struct Fields {
     id: EnvelopeId,
-    source_id: String,
+    source_id: Cow<'static, str>,
     tenant_id: Option<String>,
     received_at: i64,
     method: Cow<'static, str>,
     path: Cow<'static, str>,
     headers: Vec<HeaderField>,
-    content_type: Option<String>,
+    content_type: Option<Cow<'static, str>>,
     body: Bytes,
     dedupe_key: Option<String>,
     idempotency_key: Option<String>,
@@ -220,7 +220,7 @@ impl Envelope {
     ) -> Self {
         let fields = Fields {
             id,
-            source_id: source_id.into(),
+            source_id: Cow::Owned(source_id.into()),
             tenant_id: None,
             received_at,
             method: "POST".into(),
@@ -268,6 +268,17 @@ impl Envelope {
         Arc::make_mut(&mut self.fields)
     }
 
+    /// Sets the source and the content type without copying them.
+    pub(crate) fn labelled(
+        mut self,
+        source_id: Cow<'static, str>,
+        content_type: &'static str,
+    ) -> Self {
+        let fields = self.fields_mut();
+        (fields.source_id, fields.content_type) = (source_id, Some(content_type.into()));
+        self
+    }
+
     /// Sets the tenant.
     #[must_use]
     pub fn with_tenant(mut self, tenant_id: impl Into<String>) -> Self {
@@ -293,7 +304,7 @@ impl Envelope {
     /// Sets the content type, as the sender wrote it.
     #[must_use]
     pub fn with_content_type(mut self, content_type: impl Into<String>) -> Self {
-        self.fields_mut().content_type = Some(content_type.into());
+        self.fields_mut().content_type = Some(Cow::Owned(content_type.into()));
         self
     }
 

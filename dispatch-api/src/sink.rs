@@ -10,7 +10,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::time::Instant;
 
 use self::diagnosis::Diagnosis;
@@ -408,7 +408,7 @@ impl Guarantees {
 
         let unsupported = if !additions.attributes.is_empty() && !self.supports_attributes {
             "attributes: its plugin does not declare them"
-        } else if additions.delay.is_some() && !self.supports_delay {
+        } else if additions.delay.is_some_and(|it| !it.is_zero()) && !self.supports_delay {
             "a delay: a standard SQS queue does, but a FIFO queue does not"
         } else if additions.group.is_some() && !self.supports_group {
             "message groups"
@@ -512,20 +512,17 @@ pub async fn deliver_contained(
 }
 
 /// Like [`deliver_contained`], for a whole attempt.
-pub(crate) async fn contained<T>(
+pub(crate) fn contained<T>(
     attempt: impl Future<Output = Result<T, SinkError>>,
-) -> Result<T, SinkError> {
+) -> impl Future<Output = Result<T, SinkError>> {
+    let panicked = |_| {
+        let text = "the sink panicked during this delivery";
+        Err(SinkError::transient(Outcome::Unknown, "SinkPanicked", text))
+    };
     // Tasks already share the sink, so catching a panic exposes no state that was hidden before.
     AssertUnwindSafe(attempt)
         .catch_unwind()
-        .await
-        .unwrap_or_else(|_| {
-            Err(SinkError::transient(
-                Outcome::Unknown,
-                "SinkPanicked",
-                "the sink panicked during this delivery",
-            ))
-        })
+        .unwrap_or_else(panicked)
 }
 
 /// Runs a closure that only reports on a delivery, such as by updating a counter, and catches any

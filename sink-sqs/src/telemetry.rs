@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dispatch_api::batch::{Answer, Flush};
+use dispatch_api::batch::{Answer, Flush, FlushReason};
 use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog, catch_recorder_panic};
 use dispatch_api::{ErrorClass, SinkError};
 use metrics::{
     Key, Label, Level, Metadata, SharedString, counter, describe_counter, describe_gauge,
-    describe_histogram, gauge, histogram, with_recorder,
+    describe_histogram, histogram, with_recorder,
 };
 use tracing::Span;
 use tracing::field::Empty;
@@ -97,27 +97,58 @@ fn record_duration(
 #[derive(Clone, Debug)]
 pub(crate) struct SinkTelemetry {
     queue: SharedString,
-    /// The queue's metric label, assigned on first use.
-    label: OnceLock<SharedString>,
+    /// Built on first use, which assigns the queue's metric label.
+    keys: OnceLock<SinkKeys>,
     services: HostServices,
     unknown_entries_log: Arc<RateLimitedLog>,
+}
+
+/// The keys of the metrics that every full batch updates. Building a key allocates.
+#[derive(Clone, Debug)]
+struct SinkKeys {
+    label: SharedString,
+    load: [Key; 2],
+    full_batch: [Key; 3],
+}
+
+fn batch_keys(label: &SharedString, reason: FlushReason) -> [Key; 3] {
+    let labels = [("queue", label.clone()), ("reason", reason.as_str().into())];
+    let names = [
+        "ankusa_sqs_batch_entries",
+        "ankusa_sqs_batch_bytes",
+        "ankusa_sqs_batch_wait_seconds",
+    ];
+    names.map(|name| Key::from_parts(name, &labels))
 }
 
 impl SinkTelemetry {
     pub(crate) fn new(queue_name: &str, services: &HostServices) -> Self {
         Self {
             queue: Arc::<str>::from(queue_name).into(),
-            label: OnceLock::new(),
+            keys: OnceLock::new(),
             services: services.clone(),
             unknown_entries_log: Arc::default(),
         }
     }
 
-    fn label(&self) -> &SharedString {
-        self.label.get_or_init(|| {
+    fn keys(&self) -> &SinkKeys {
+        self.keys.get_or_init(|| {
             catch_recorder_panic(describe_metrics);
-            self.services.destination_label(&self.queue).into()
+            let label = SharedString::from(self.services.destination_label(&self.queue));
+            let load = [
+                "ankusa_sqs_unanswered_messages",
+                "ankusa_sqs_requests_in_flight",
+            ];
+            SinkKeys {
+                load: load.map(|name| Key::from_parts(name, &[("queue", label.clone())])),
+                full_batch: batch_keys(&label, FlushReason::Entries),
+                label,
+            }
         })
+    }
+
+    fn label(&self) -> &SharedString {
+        &self.keys().label
     }
 
     /// Creates the span for one request.
@@ -186,14 +217,19 @@ impl SinkTelemetry {
     }
 
     pub(crate) fn batch_left(&self, entries: usize, flush: Flush) {
-        let labels = [
-            ("queue", self.label().clone()),
-            ("reason", SharedString::const_str(flush.reason.as_str())),
+        let keys = match flush.reason {
+            FlushReason::Entries => &self.keys().full_batch,
+            reason => &batch_keys(self.label(), reason),
+        };
+        let values = [
+            entries as f64,
+            flush.bytes as f64,
+            flush.waited.as_secs_f64(),
         ];
         catch_recorder_panic(|| {
-            histogram!("ankusa_sqs_batch_entries", &labels).record(entries as f64);
-            histogram!("ankusa_sqs_batch_bytes", &labels).record(flush.bytes as f64);
-            histogram!("ankusa_sqs_batch_wait_seconds", &labels).record(flush.waited.as_secs_f64());
+            for (key, value) in keys.iter().zip(values) {
+                with_recorder(|it| it.register_histogram(key, &METADATA)).record(value);
+            }
         });
     }
 
@@ -203,10 +239,9 @@ impl SinkTelemetry {
         if *self.label() != self.queue {
             return;
         }
-        gauge!("ankusa_sqs_unanswered_messages", "queue" => self.label().clone())
-            .set(entries as f64);
-        gauge!("ankusa_sqs_requests_in_flight", "queue" => self.label().clone())
-            .set(requests as f64);
+        for (key, value) in self.keys().load.iter().zip([entries, requests]) {
+            with_recorder(|it| it.register_gauge(key, &METADATA)).set(value as f64);
+        }
     }
 }
 

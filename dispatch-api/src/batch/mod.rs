@@ -98,22 +98,7 @@ impl<S: BatchSender> Batcher<S> {
     ) -> Answer {
         let (deadline, direct_timeout) = (entry.deadline, entry.direct_timeout);
         let (reply, mut answer) = oneshot::channel();
-        let arrival = Arrival {
-            tenant: entry.tenant,
-            ordering_key: entry.ordering_key,
-            bytes: entry.bytes,
-            is_direct: direct_timeout.is_some(),
-            entry: Slot {
-                entry: entry.entry,
-                caller: Caller {
-                    reply,
-                    departure: entry.departure,
-                    runtime: current_runtime(),
-                },
-            },
-        };
-
-        let ticket = self.admit(arrival)?.map_err(full)?;
+        let ticket = self.admit(entry, reply)?.map_err(full)?;
         let mut pending = CancelOnDrop {
             shared: &self.shared,
             ticket: Some(ticket),
@@ -162,9 +147,25 @@ impl<S: BatchSender> Batcher<S> {
 
     fn admit(
         &self,
-        arrival: Arrival<Slot<S::Entry>>,
+        entry: BatchEntry<S::Entry>,
+        reply: oneshot::Sender<Answer>,
     ) -> Result<Result<Ticket, QueueFull>, SinkError> {
-        let (runtime, is_direct) = (arrival.entry.caller.runtime, arrival.is_direct);
+        let (runtime, is_direct) = (current_runtime(), entry.direct_timeout.is_some());
+        let arrival = Arrival {
+            tenant: entry.tenant,
+            ordering_key: entry.ordering_key,
+            bytes: entry.bytes,
+            is_direct,
+            entry: Slot {
+                entry: entry.entry,
+                caller: Caller {
+                    reply,
+                    departure: entry.departure,
+                    runtime,
+                },
+            },
+        };
+
         let mut state = self.shared.state();
         if state.is_closed || self.shared.sender.is_withdrawn(&arrival.entry.entry) {
             return Err(closed());

@@ -90,13 +90,13 @@ impl<'de> Deserialize<'de> for Envelope {
         let header = |[name, value]: [String; 2]| HeaderField { name, value };
         let fields = Arc::new(Fields {
             id: stored.id,
-            source_id: stored.source_id,
+            source_id: stored.source_id.into(),
             tenant_id: stored.tenant_id,
             received_at: stored.received_at,
             method: stored.method.into(),
             path: stored.path.into(),
             headers: stored.headers.into_iter().map(header).collect(),
-            content_type: stored.content_type,
+            content_type: stored.content_type.map(Into::into),
             body: body.into(),
             dedupe_key: stored.dedupe_key,
             idempotency_key: stored.idempotency_key.filter(|key| !key.is_empty()),

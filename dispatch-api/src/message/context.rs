@@ -48,7 +48,7 @@ impl Origin {
 pub struct DeliveryContext {
     attempt: NonZeroU32,
     replay_id: Option<String>,
-    claim: Option<ClaimRef>,
+    claim: Option<Arc<ClaimRef>>,
     /// The inline message was too large, so the claim-check reference is sent whatever the size of
     /// the body.
     pub(crate) requires_claim: bool,
@@ -121,7 +121,7 @@ impl DeliveryContext {
     /// store it again.
     #[must_use]
     pub fn with_claim(mut self, claim: ClaimRef) -> Self {
-        self.claim = Some(claim);
+        self.claim = Some(Arc::new(claim));
         self
     }
 
@@ -336,7 +336,7 @@ impl DeliveryContext {
     /// Returns the claim-check reference, if the body is already stored.
     #[must_use]
     pub fn claim(&self) -> Option<&ClaimRef> {
-        self.claim.as_ref()
+        self.claim.as_deref()
     }
 
     /// Returns which headers are forwarded with the message.

@@ -291,7 +291,7 @@ fn push_escaped(out: &mut String, text: &str) {
         // A raw JSON payload has a quote every few bytes. Write only the backslash, and copy the
         // quote with the next run of unescaped bytes.
         if bytes[at] == b'"' {
-            out.push_str(&text[clean_from..at]);
+            push_prefix(out, &text[clean_from..], at - clean_from);
             out.push('\\');
             (clean_from, at) = (at, at + 1);
             continue;
@@ -343,6 +343,16 @@ fn is_clean(bytes: &[u8]) -> bool {
     !(steps.iter().any(|step| has_candidate(step))
         || words.iter().any(is_candidate_in)
         || is_candidate_in(last))
+}
+
+/// Appends the first `length` bytes of `text`. A copy of constant size needs no call of `memcpy`.
+fn push_prefix(out: &mut String, text: &str, length: usize) {
+    let end = out.len() + length;
+    match text.get(..STEP) {
+        Some(step) if length <= STEP => out.push_str(step),
+        _ => return out.push_str(&text[..length]),
+    }
+    out.truncate(end);
 }
 
 const WORD: usize = size_of::<u64>();

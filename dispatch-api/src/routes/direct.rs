@@ -19,6 +19,9 @@ use crate::error::{ErrorClass, SinkError};
 use crate::message::context::DeliveryContext;
 use crate::sink::{Ordering, Receipt};
 
+/// The result of one attempt at each sink of a route.
+pub(super) type Delivered = Result<BTreeMap<String, Receipt>, DeliverError>;
+
 impl TenantRoutes {
     /// Makes one [direct](DeliveryContext::direct) attempt at each sink that the hook's route and
     /// filters select, concurrently, and returns the receipts by sink name. The map is empty if the

@@ -76,7 +76,7 @@ pub struct TenantRoutes {
     meters: Mutex<Meters>,
     pub(crate) succession: Arc<Succession>,
     /// Watches the calls of `deliver` and its variants.
-    watchdog: Arc<Watchdog>,
+    watchdog: Arc<Watchdog<Option<direct::Delivered>>>,
 }
 
 impl TenantRoutes {

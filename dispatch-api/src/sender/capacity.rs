@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::lock;
 use crate::batch::{Answer, BatchSettings, QueueFull};
 use crate::contention::contended;
-use crate::departure::{Departure, Gate, RoundTrip, Stage, TimeLimit, timed_out};
+use crate::departure::{Departure, Gates, RoundTrip, Stage, TimeLimit, timed_out};
 use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
@@ -41,10 +41,19 @@ const MAX_OVERRUN: Duration = Duration::from_millis(100);
 
 /// The messages that a sink keeps in order. At a sink that keeps no order, it is the default.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Group {
+pub(super) struct Group(Option<Arc<GroupId>>);
+
+#[derive(PartialEq, Eq, Hash)]
+struct GroupId {
     /// Distinguishes the equal keys of different queues.
     scope: Option<Fingerprint>,
-    pub(super) key: Option<Arc<str>>,
+    key: Option<String>,
+}
+
+impl Group {
+    pub(super) fn key(&self) -> Option<&str> {
+        self.0.as_ref()?.key.as_deref()
+    }
 }
 
 pub(super) struct SinkCapacity {
@@ -112,22 +121,24 @@ impl SinkCapacity {
         }
         // If the sink panics here, it will panic again during the delivery, which reports it.
         let key = catch_unwind(AssertUnwindSafe(|| self.sink.ordering_key(envelope, ctx)));
-        Group {
-            scope: self.scope,
-            key: key.unwrap_or_default().map(Arc::from),
-        }
+        let (scope, key) = (self.scope, key.unwrap_or_default());
+        Group((scope.is_some() || key.is_some()).then(|| Arc::new(GroupId { scope, key })))
     }
 
     /// Returns the means to follow a delivery through the sink's queue, if it has one.
     pub(super) fn departure(
         &self,
         number: u64,
-        gates: &[Gate],
+        gates: Gates,
         time: TimeLimit,
     ) -> Option<Departure> {
-        let gates = if self.window.is_some() { gates } else { &[] };
+        let gates = if self.window.is_some() {
+            gates
+        } else {
+            Gates::new()
+        };
         let has_queue = self.round_trip.is_none();
-        has_queue.then(|| Departure::of_send(number, gates.to_vec(), time))
+        has_queue.then(|| Departure::of_send(number, gates, time))
     }
 
     /// Makes one delivery. `hold_turn` is called before any wait for the sink, and is dropped once
@@ -139,7 +150,7 @@ impl SinkCapacity {
     pub(super) async fn attempt<F: Future<Output = Answer>>(
         &self,
         hold_turn: impl Fn(),
-        time: TimeLimit,
+        time: &TimeLimit,
         departure: Option<&Departure>,
         deliver: impl Fn() -> F,
     ) -> Answer {
@@ -159,7 +170,7 @@ impl SinkCapacity {
         let (mut deferred, mut deferred_at, mut starved) = (None, None, None);
         loop {
             let started = Instant::now();
-            let is_late = |it: &Mutex<RoundTrip>| lock(it).is_too_late(time, started);
+            let is_late = |it: &Mutex<RoundTrip>| lock(it).is_too_late(*time, started);
             if started >= time.deadline || self.round_trip.as_ref().is_some_and(is_late) {
                 return Err(timed_out());
             }
@@ -199,7 +210,7 @@ impl SinkCapacity {
                 };
 
                 let until = started + delay.min(time.deadline - started);
-                let _ = timeout_at(until, self.finished.notified()).await;
+                let _ = Box::pin(timeout_at(until, self.finished.notified())).await;
             } else {
                 deferred = acquire(&self.deferred, time.deadline).await.ok();
             }
@@ -234,7 +245,9 @@ async fn acquire(
     semaphore: &Semaphore,
     deadline: Instant,
 ) -> Result<SemaphorePermit<'_>, SinkError> {
-    match timeout_at(deadline, contended(unconstrained(semaphore.acquire()))).await {
+    // The waits are boxed, so that they do not enlarge the future of every send.
+    let permit = contended(unconstrained(semaphore.acquire()));
+    match Box::pin(timeout_at(deadline, permit)).await {
         Ok(Ok(permit)) if Instant::now() < deadline => Ok(permit),
         _ => Err(timed_out()),
     }

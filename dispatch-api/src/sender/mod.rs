@@ -8,12 +8,12 @@ mod outgoing;
 mod target;
 mod tenant;
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::capacity::SinkCapacity;
@@ -28,7 +28,7 @@ use crate::rate_limited_log::RateLimitedLog;
 use crate::retry::{Draw, RetryPolicy};
 use crate::routes::TenantRoutes;
 use crate::sink::{Receipt, Sink};
-use crate::watchdog::{Job, Kind, Watchdog};
+use crate::watchdog::{Job, JobHandle, Kind, Watchdog};
 
 /// The default timeout of a send. It is one minute shorter than the five-minute deduplication
 /// window of a FIFO queue, so that the last request still arrives within the window.
@@ -84,11 +84,11 @@ pub struct Sender {
 
 struct Shared {
     target: Target,
-    source: String,
+    source: Cow<'static, str>,
     services: HostServices,
     /// Each tenant that has a send in progress.
     tenants: Pool,
-    watchdog: Arc<Watchdog>,
+    watchdog: Arc<Watchdog<Sending>>,
     jitter: Mutex<Option<Jitter>>,
     /// The sends that have no result yet.
     in_flight: InFlight,
@@ -126,10 +126,10 @@ impl Sender {
             routes: routes.into(),
             capacities: Pool::default(),
         };
-        Self::of(target, source.into())
+        Self::of(target, Cow::Owned(source.into()))
     }
 
-    fn of(target: Target, source: String) -> Self {
+    fn of(target: Target, source: Cow<'static, str>) -> Self {
         let shared = Shared {
             target,
             source,
@@ -193,7 +193,17 @@ impl Sender {
         let caller = shared.callers.try_enter();
         async move {
             let _caller = caller;
-            shared.send(message, timeout, running?).await
+            let mut job = shared.start(shared.prepare(message, timeout, running?));
+            loop {
+                let mut sending = (&mut job).await;
+                if let Some(result) = sending.result {
+                    return result;
+                }
+
+                // The send was evicted, perhaps during a request.
+                sending.may_be_stored = true;
+                job = shared.start(sending);
+            }
         }
     }
 
@@ -216,77 +226,66 @@ impl Sender {
 }
 
 impl Shared {
-    async fn send(
-        self: Arc<Self>,
-        message: Outgoing,
-        timeout: Duration,
-        running: InFlightGuard,
-    ) -> Result<Receipt, SinkError> {
+    fn prepare(&self, message: Outgoing, timeout: Duration, running: InFlightGuard) -> Sending {
         let began = Instant::now();
         let deadline = began + timeout;
-        let (envelope, ctx) = message.into_delivery(&self.source, &self.services);
-        // The state is outside the job, because it must survive an eviction.
-        let sending = Arc::new(AsyncMutex::new(Sending {
+        let (envelope, ctx) = message.into_delivery(self.source.clone(), &self.services);
+        Sending {
             envelope,
             ctx: ctx.with_deadline(deadline),
             time: TimeLimit { began, deadline },
-            results: None,
+            route_results: None,
             may_be_stored: false,
             running: Some(running),
-        }));
-
-        let mut was_evicted = false;
-        loop {
-            let shared = Arc::clone(&self);
-            let sending = Arc::clone(&sending).try_lock_owned();
-            let mut sending = sending.expect("an eviction drops the previous job");
-            sending.may_be_stored |= was_evicted;
-
-            let send = |job: Arc<Job>| async move {
-                let result = shared.make_attempts(&mut sending, &job).await;
-                sending.running = None;
-                match result {
-                    Err(error) if sending.may_be_stored => Err(error.with_unknown_outcome()),
-                    result => result,
-                }
-            };
-            match self
-                .watchdog
-                .run(began, Kind::Send { deadline }, send)
-                .await
-            {
-                Some(result) => return result,
-                None => was_evicted = true,
-            }
+            result: None,
         }
     }
 
-    async fn make_attempts(&self, sending: &mut Sending, job: &Job) -> Result<Receipt, SinkError> {
+    fn start(self: &Arc<Self>, sending: Sending) -> JobHandle<Sending> {
+        let (shared, TimeLimit { began, deadline }) = (Arc::clone(self), sending.time);
+        let kind = Kind::Send { deadline };
+        self.watchdog.run(began, kind, sending, |job| {
+            Box::pin(async move {
+                let mut sending = job.data();
+                let result = shared.make_attempts(&mut sending, &job).await;
+                sending.finish(result);
+            })
+        })
+    }
+
+    async fn make_attempts(
+        &self,
+        sending: &mut Sending,
+        job: &Job<Sending>,
+    ) -> Result<Receipt, SinkError> {
         sending.report_no_sink();
-        let selected = self.target.select(sending)?;
+        let mut selected = self.target.select(sending)?;
         job.set_needs_caller(selected.needs_caller()).await;
         let tenant = sending.envelope.tenant_id().unwrap_or_default();
         let create = || Ok::<_, Infallible>(Tenant::default());
         let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
         let group_at = |sink: &SinkCapacity| self.target.former_group(sink, sending);
-        let (place, turn) = tenant.join(&selected.destinations, group_at);
+        let (place, mut first_turn) = tenant.join(&selected.destinations, group_at);
 
-        // A send that waits holds no sink, so that a swap does not wait for it.
-        let mut ready = turn.map(|turn| (turn, selected));
         let mut last_error = None;
         loop {
-            let (turn, selected) = match ready.take() {
-                Some(ready) => ready,
+            let turn = match first_turn.take() {
+                Some(turn) => turn,
                 None => {
+                    selected.release();
                     sending.report_no_sink();
-                    match timeout_at(sending.time.deadline, place.turn()).await {
-                        Ok(turn) => (turn, self.target.select(sending)?),
-                        Err(_) => return Err(last_error.unwrap_or_else(timed_out)),
-                    }
+                    let Ok(turn) = timeout_at(sending.time.deadline, place.turn()).await else {
+                        return Err(last_error.unwrap_or_else(timed_out));
+                    };
+                    selected = self.target.select(sending)?;
+                    job.set_needs_caller(selected.needs_caller()).await;
+                    turn
                 }
             };
-            job.set_needs_caller(selected.needs_caller()).await;
-            let error = match selected.attempt(turn, sending).await {
+
+            let attempted = selected.attempt(turn, sending).await;
+            selected.release();
+            let error = match attempted {
                 Attempted::Stored(receipt) => return Ok(receipt),
                 Attempted::Failed(error) => error,
                 Attempted::Recalled => {
@@ -341,7 +340,7 @@ impl Shared {
 impl From<Arc<dyn Sink>> for Sender {
     fn from(sink: Arc<dyn Sink>) -> Self {
         let capacity = Arc::new(SinkCapacity::new(sink, None));
-        Self::of(Target::Sink(capacity), DEFAULT_SOURCE.to_owned())
+        Self::of(Target::Sink(capacity), DEFAULT_SOURCE.into())
     }
 }
 

@@ -1,5 +1,6 @@
 //! `Outgoing`: a message for a sender.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -104,6 +105,8 @@ impl Outgoing {
     }
 
     /// Hides the message from consumers for at least this long. SQS rounds up to whole seconds.
+    ///
+    /// Every sink accepts a delay of zero. On a standard SQS queue, it overrides the queue's delay.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.additions.delay = Some(delay);
         self
@@ -140,7 +143,7 @@ impl Outgoing {
     /// Returns the envelope, and the context of its first attempt.
     pub(super) fn into_delivery(
         self,
-        source: &str,
+        source: Cow<'static, str>,
         services: &HostServices,
     ) -> (Envelope, DeliveryContext) {
         let mut envelope = match self.body {
@@ -148,8 +151,8 @@ impl Outgoing {
                 bytes,
                 content_type,
             } => services
-                .new_envelope(source, bytes)
-                .with_content_type(content_type),
+                .new_envelope(String::new(), bytes)
+                .labelled(source, content_type),
             Body::Hook(envelope) => envelope,
         };
         if let Some(tenant) = self.tenant {
@@ -174,6 +177,27 @@ impl From<Envelope> for Outgoing {
             tenant: None,
             additions: Additions::default(),
         }
+    }
+}
+
+/// Like [`Outgoing::text`].
+impl From<String> for Outgoing {
+    fn from(text: String) -> Self {
+        Self::text(text)
+    }
+}
+
+/// Like [`Outgoing::text`].
+impl From<&str> for Outgoing {
+    fn from(text: &str) -> Self {
+        Self::text(text)
+    }
+}
+
+/// Like [`Outgoing::text`].
+impl From<&String> for Outgoing {
+    fn from(text: &String) -> Self {
+        Self::text(text)
     }
 }
 

@@ -9,7 +9,7 @@ use smallvec::{SmallVec, smallvec};
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
 use crate::contention;
-use crate::departure::{Departure, Gate, TimeLimit};
+use crate::departure::{Departure, Gates, TimeLimit};
 use crate::drain::InFlightGuard;
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
@@ -33,14 +33,23 @@ pub(super) struct Sending {
     pub(super) ctx: DeliveryContext,
     pub(super) time: TimeLimit,
     /// The results at the sinks of the route, so that a retry skips those that succeeded.
-    pub(super) results: Option<DeliverError>,
+    pub(super) route_results: Option<DeliverError>,
     /// Whether an earlier attempt may have stored the message.
     pub(super) may_be_stored: bool,
     /// Counts the send for the sender's drain, until the send has its result.
     pub(super) running: Option<InFlightGuard>,
+    pub(super) result: Option<Result<Receipt, SinkError>>,
 }
 
 impl Sending {
+    pub(super) fn finish(&mut self, result: Result<Receipt, SinkError>) {
+        self.running = None;
+        self.result = Some(match result {
+            Err(error) if self.may_be_stored => Err(error.with_unknown_outcome()),
+            result => result,
+        });
+    }
+
     /// Reports that the send holds no sink, so that only the sender's drain can wait for it.
     pub(super) fn report_no_sink(&self) {
         contention::release_all();
@@ -48,15 +57,16 @@ impl Sending {
     }
 }
 
-/// The sinks of one attempt. A swap waits until this is dropped.
+/// The sinks of one attempt. A swap waits until they are released.
 pub(super) struct Selected<'a> {
     pub(super) destinations: Destinations,
-    via: Via<'a>,
+    /// `None` for a sender without routes, which has exactly one destination.
+    routed: Option<Box<Routed<'a>>>,
 }
 
-enum Via<'a> {
-    Sink(&'a SinkCapacity),
-    Routes(&'a TenantRoutes, Box<Attempt>),
+struct Routed<'a> {
+    routes: &'a TenantRoutes,
+    attempt: Attempt,
 }
 
 pub(super) enum Attempted {
@@ -75,7 +85,7 @@ impl Target {
                 let (sinks, serial) = (smallvec![only], 0);
                 Ok(Selected {
                     destinations: Destinations { sinks, serial },
-                    via: Via::Sink(capacity),
+                    routed: None,
                 })
             }
             Self::Routes { routes, capacities } => select_routed(routes, capacities, sending),
@@ -115,20 +125,36 @@ impl Selected<'_> {
             .any(|it| it.capacity.needs_caller)
     }
 
-    pub(super) async fn attempt(self, turn: Turn<'_>, sending: &mut Sending) -> Attempted {
+    /// Releases the sinks before a wait. The next attempt must select its own.
+    pub(super) fn release(&mut self) {
+        self.destinations.sinks.clear();
+        self.routed = None;
+    }
+
+    pub(super) async fn attempt(&self, turn: Turn<'_>, sending: &mut Sending) -> Attempted {
         let Some(gates) = turn.bind(&self.destinations) else {
             return Attempted::Recalled;
         };
-        match self.via {
-            Via::Sink(capacity) => attempt_at(capacity, turn, &gates, sending).await,
-            // The routed attempt is boxed, to keep the futures of waiting sends small.
-            Via::Routes(routes, attempt) => {
-                let sinks = &self.destinations.sinks;
-                Box::pin(attempt_routed(
-                    routes, &attempt, sinks, turn, &gates, sending,
-                ))
-                .await
-            }
+        let sinks = &self.destinations.sinks;
+        if let Some(routed) = &self.routed {
+            // Boxed, to keep the futures of waiting sends small.
+            return Box::pin(attempt_routed(routed, sinks, turn, gates, sending)).await;
+        }
+
+        let capacity = &*sinks[0].capacity;
+        sending.ctx.departure = capacity.departure(turn.number, gates, sending.time);
+        let sending = &*sending;
+        let departure = sending.ctx.departure.as_ref();
+
+        let deliver = move || deliver_contained(&*capacity.sink, &sending.envelope, &sending.ctx);
+        let hold_turn = move || turn.hold();
+        match capacity
+            .attempt(hold_turn, &sending.time, departure, deliver)
+            .await
+        {
+            Ok(receipt) => Attempted::Stored(receipt),
+            Err(error) if is_recall(&error, departure) => Attempted::Recalled,
+            Err(error) => Attempted::Failed(error),
         }
     }
 }
@@ -158,10 +184,10 @@ fn select_routed<'a>(
     capacities: &Pool,
     sending: &mut Sending,
 ) -> Result<Selected<'a>, SinkError> {
-    let attempt = routes.begin_attempt(&sending.envelope, sending.results.take());
+    let attempt = routes.begin_attempt(&sending.envelope, sending.route_results.take());
     let attempt = attempt.map_err(|error| as_one_error(&error, &sending.envelope))?;
     // A send that has to wait selects its sinks again.
-    sending.results = Some(attempt.earlier_results());
+    sending.route_results = Some(attempt.earlier_results());
 
     let (mut sinks, mut serial) = (SmallVec::new(), 0);
     for (sink, ctx) in attempt.remaining(&sending.ctx) {
@@ -171,40 +197,18 @@ fn select_routed<'a>(
     }
     Ok(Selected {
         destinations: Destinations { sinks, serial },
-        via: Via::Routes(routes, Box::new(attempt)),
+        routed: Some(Box::new(Routed { routes, attempt })),
     })
 }
 
-async fn attempt_at(
-    capacity: &SinkCapacity,
-    turn: Turn<'_>,
-    gates: &[Gate],
-    sending: &mut Sending,
-) -> Attempted {
-    sending.ctx.departure = capacity.departure(turn.number, gates, sending.time);
-    let Sending { envelope, ctx, .. } = &*sending;
-    let departure = ctx.departure.as_ref();
-
-    let deliver = || deliver_contained(&*capacity.sink, envelope, ctx);
-    let hold_turn = move || turn.hold();
-    match capacity
-        .attempt(hold_turn, sending.time, departure, deliver)
-        .await
-    {
-        Ok(receipt) => Attempted::Stored(receipt),
-        Err(error) if is_recall(&error, departure) => Attempted::Recalled,
-        Err(error) => Attempted::Failed(error),
-    }
-}
-
 async fn attempt_routed(
-    routes: &TenantRoutes,
-    attempt: &Attempt,
+    routed: &Routed<'_>,
     destinations: &[Destination],
     turn: Turn<'_>,
-    gates: &[Gate],
+    gates: Gates,
     sending: &mut Sending,
 ) -> Attempted {
+    let Routed { routes, attempt } = routed;
     let (turn, hook, time) = (Arc::new(turn), attempt.hook(), sending.time);
     let mut deliveries = Vec::new();
     for ((sink, mut ctx), to) in attempt
@@ -212,7 +216,7 @@ async fn attempt_routed(
         .into_iter()
         .zip(destinations)
     {
-        ctx.departure = to.capacity.departure(turn.number, gates, time);
+        ctx.departure = to.capacity.departure(turn.number, gates.clone(), time);
         let turn = Arc::clone(&turn);
         deliveries.push(async move {
             let departure = ctx.departure.as_ref();
@@ -220,7 +224,7 @@ async fn attempt_routed(
             let hold_turn = move || turn.hold();
             let result = to
                 .capacity
-                .attempt(hold_turn, time, departure, deliver)
+                .attempt(hold_turn, &time, departure, deliver)
                 .await;
             let has_failed = result.as_ref().is_err_and(|it| !is_recall(it, departure));
             ((sink.name(), result), has_failed)
@@ -233,7 +237,7 @@ async fn attempt_routed(
         Ok(receipts) => {
             return Attempted::Stored(receipts.into_values().next().unwrap_or_default());
         }
-        Err(failed) => as_one_error(sending.results.insert(failed), &sending.envelope),
+        Err(failed) => as_one_error(sending.route_results.insert(failed), &sending.envelope),
     };
     if failures.contains(&true) || !error.class().is_retryable() {
         return Attempted::Failed(error);

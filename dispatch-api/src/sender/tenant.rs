@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use super::capacity::{Group, SinkCapacity};
 use super::lock;
 use crate::contention::contended;
-use crate::departure::Gate;
+use crate::departure::{Gate, Gates};
 
 /// A group's turn gives it room for this fraction of its window, which is about one batch.
 const TURNS_PER_WINDOW: usize = 4;
@@ -59,7 +59,7 @@ struct Entry {
     room: Room,
     is_active: bool,
     waker: Option<Waker>,
-    _groupings: Vec<Arc<Grouping>>,
+    _groupings: Box<[Arc<Grouping>]>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -182,10 +182,10 @@ impl Turn<'_> {
     /// Applies the limits of the attempt's sinks, and returns the gates that its deliveries must
     /// pass. Returns `None` if the attempt must not be made, because the routes have changed and
     /// earlier sends may still be at the previous sink.
-    pub(super) fn bind(&self, destinations: &Destinations) -> Option<Vec<Gate>> {
+    pub(super) fn bind(&self, destinations: &Destinations) -> Option<Gates> {
         let sinks = || destinations.sinks.iter();
         let has_window = sinks().any(|it| it.capacity.window.is_some());
-        let (mut gates, mut is_overtaking) = (Vec::new(), false);
+        let (mut gates, mut is_overtaking) = (Gates::new(), false);
 
         if !has_window && !self.is_held.load(Relaxed) {
             // The send has only just joined, with these same destinations.
@@ -195,7 +195,7 @@ impl Turn<'_> {
         let mut state = lock(&self.tenant.0);
         state.raise_limit(destinations);
         state.for_lanes(self.number, |group, lane| {
-            let of_lane = sinks().filter(|it| it.group.key == group.key);
+            let of_lane = sinks().filter(|it| it.group.key() == group.key());
             lane.window = of_lane.filter_map(|it| it.capacity.window).min();
             if lane.active == 1 {
                 lane.serial = destinations.serial;

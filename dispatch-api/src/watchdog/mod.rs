@@ -25,13 +25,14 @@ mod watcher;
 
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use foldhash::HashMap;
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::lock::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 use tokio::runtime::{Handle, Id};
 use tokio::task::{self, AbortHandle};
 use tokio::time::Instant;
@@ -40,16 +41,16 @@ use tracing::{Instrument as _, Span};
 use self::watcher::{Watcher, find};
 use crate::contention::{Contention, Observer};
 
-#[derive(Default)]
-pub(crate) struct Watchdog {
+/// `D` is the data of one send, which outlives an eviction and includes the result.
+pub(crate) struct Watchdog<D> {
     next_number: AtomicU64,
     /// A job's lock is taken first. No send is polled, woken or dropped under this lock.
-    state: Mutex<State>,
+    state: Mutex<State<D>>,
 }
 
-#[derive(Default)]
-struct State {
-    sends: HashMap<u64, Watched>,
+struct State<D> {
+    /// The sends that have been polled and have not ended.
+    sends: HashMap<u64, Watched<D>>,
     runtimes: Vec<Runtime>,
     /// No send has a poll outstanding, so a tick need not look at each one.
     is_quiet: bool,
@@ -64,11 +65,11 @@ struct Runtime {
     ticked_at: Instant,
 }
 
-struct Watched {
-    job: Arc<Job>,
+struct Watched<D> {
+    job: Arc<Job<D>>,
     span: Span,
-    began: Instant,
-    kind: Kind,
+    /// Empty during a poll.
+    contention: Contention,
     /// The runtime on which the send was last polled.
     runtime: Id,
     /// The waker of the caller or the stand-in, until it is used.
@@ -95,19 +96,22 @@ struct StandIn {
 }
 
 /// A send's future, which its caller and its stand-in share. It is also that future's waker.
-pub(crate) struct Job {
+pub(crate) struct Job<D> {
     number: u64,
-    watchdog: Arc<Watchdog>,
-    stage: Mutex<Stage>,
-    /// Empty during a poll. No other lock is taken under this one.
-    contention: Mutex<Contention>,
+    began: Instant,
+    kind: Kind,
+    watchdog: Arc<Watchdog<D>>,
+    future: Mutex<SendFuture>,
+    /// Locked by the future for as long as it exists. The caller then takes the data.
+    data: AsyncMutex<Option<D>>,
     needs_caller: AtomicBool,
 }
 
-enum Stage {
-    Running(BoxFuture<'static, ()>),
-    Ended,
-}
+/// `None` once the send has finished, or has been cancelled or evicted.
+type SendFuture = Option<BoxFuture<'static, ()>>;
+
+/// The caller's side of a job. It returns the job's data, and cancels the job if it is dropped.
+pub(crate) struct JobHandle<D: Send + 'static>(Option<Arc<Job<D>>>);
 
 #[derive(Clone, Copy)]
 enum Poller {
@@ -115,99 +119,46 @@ enum Poller {
     StandIn,
 }
 
-impl Watchdog {
+impl<T: Send + 'static> Watchdog<Option<T>> {
     /// Runs a single attempt, which needs its caller.
-    pub(crate) async fn run_once<T: Send + 'static>(
+    pub(crate) async fn run_once(
         self: &Arc<Self>,
         attempt: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        let result = self.run(Instant::now(), Kind::Attempt, |_| attempt).await;
-        result.expect("an attempt is never evicted")
+        let job = self.run(Instant::now(), Kind::Attempt, None, |job| {
+            Box::pin(async move {
+                let result = attempt.await;
+                *job.data() = Some(result);
+            })
+        });
+        job.await.expect("an attempt is never evicted")
     }
+}
 
-    /// Runs a send. Returns `None` if the send was evicted.
-    pub(crate) async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+impl<D: Send + 'static> Watchdog<D> {
+    /// Returns a future that runs a send until it has finished or is evicted.
+    pub(crate) fn run(
         self: &Arc<Self>,
         began: Instant,
         kind: Kind,
-        send: impl FnOnce(Arc<Job>) -> F,
-    ) -> Option<T> {
+        data: D,
+        send: impl FnOnce(Arc<Job<D>>) -> BoxFuture<'static, ()>,
+    ) -> JobHandle<D> {
         let job = Arc::new(Job {
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
-            watchdog: Arc::clone(self),
-            stage: Mutex::new(Stage::Ended),
-            needs_caller: AtomicBool::new(true),
-            contention: Mutex::default(),
-        });
-
-        let result = Arc::new(Mutex::new(None));
-        let slot = Arc::clone(&result);
-        let store = move |output| *lock(&slot) = Some(output);
-        *lock(&job.stage) = Stage::Running(send(Arc::clone(&job)).map(store).boxed());
-        self.add(&job, began, kind);
-        let _cancel = CancelOnDrop(&job);
-
-        poll_fn(|cx| {
-            let mut stage = lock(&job.stage);
-            job.advance(&mut stage, Poller::Caller, cx.waker());
-            match *stage {
-                Stage::Running(_) => {
-                    self.watch();
-                    Poll::Pending
-                }
-                Stage::Ended => Poll::Ready(lock(&result).take()),
-            }
-        })
-        .await
-    }
-
-    fn add(&self, job: &Arc<Job>, began: Instant, kind: Kind) {
-        let watched = Watched {
-            job: Arc::clone(job),
-            span: Span::current(),
             began,
             kind,
-            runtime: Handle::current().id(),
-            waker: None,
-            is_woken: true,
-            unpolled_since: None,
-            stand_in: None,
-        };
-        lock(&self.state).sends.insert(job.number, watched);
+            watchdog: Arc::clone(self),
+            future: Mutex::default(),
+            data: AsyncMutex::new(Some(data)),
+            needs_caller: AtomicBool::new(true),
+        });
+        *lock(&job.future) = Some(send(Arc::clone(&job)));
+        JobHandle(Some(job))
     }
 
-    /// Records a poll, and returns whether the poller must poll the send's future.
-    fn record_poll(&self, number: u64, poller: Poller, waker: &Waker) -> bool {
-        let handle = Handle::current();
-        let mut state = lock(&self.state);
-        let Some(send) = state.sends.get_mut(&number) else {
-            return false;
-        };
-        let can_stay = !send.job.needs_caller() && send.runtime == handle.id();
-        let _relieved = match (poller, &mut send.stand_in) {
-            (Poller::Caller, Some(stand_in)) if can_stay => {
-                stand_in.caller = Some(waker.clone());
-                return false;
-            }
-            (Poller::Caller, stand_in) => stand_in.take(),
-            (Poller::StandIn, Some(stand_in)) if stand_in.is_current() => None,
-            (Poller::StandIn, _) => return false,
-        };
-
-        let _previous = send.waker.replace(waker.clone());
-        send.runtime = handle.id();
-        send.unpolled_since = None;
-        let is_woken = std::mem::take(&mut send.is_woken);
-
-        // The previous waker and stand-in are dropped outside the lock.
-        drop(state);
-        is_woken
-    }
-
-    /// Starts the watcher of the current runtime, unless it has one.
-    fn watch(self: &Arc<Self>) {
-        let handle = Handle::current();
-        let mut state = lock(&self.state);
+    /// Starts the watcher of a runtime, unless it has one.
+    fn watch(self: &Arc<Self>, mut state: MutexGuard<'_, State<D>>, handle: &Handle) {
         if find(&state.runtimes, handle.id()).is_some() {
             return;
         }
@@ -223,20 +174,67 @@ impl Watchdog {
     }
 }
 
-impl fmt::Debug for Watchdog {
+impl<D> Default for Watchdog<D> {
+    fn default() -> Self {
+        Self {
+            next_number: AtomicU64::new(0),
+            state: Mutex::new(State {
+                sends: HashMap::default(),
+                runtimes: Vec::new(),
+                is_quiet: false,
+                is_urgent: false,
+            }),
+        }
+    }
+}
+
+impl<D> fmt::Debug for Watchdog<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watchdog").finish_non_exhaustive()
     }
 }
 
-impl Job {
+impl<D: Send + 'static> Future for JobHandle<D> {
+    type Output = D;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<D> {
+        let has_ended = |job: &mut Arc<Job<D>>| job.advance(Poller::Caller, cx.waker()).is_ready();
+        match self.0.take_if(has_ended) {
+            Some(job) => Poll::Ready(job.take_data().expect("the future has been dropped")),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl<D: Send + 'static> Drop for JobHandle<D> {
+    fn drop(&mut self) {
+        if let Some(job) = &self.0 {
+            job.end(&mut lock(&job.future), None);
+            // A stale waker can keep the job for much longer.
+            job.take_data();
+        }
+    }
+}
+
+impl<D: Send + 'static> Job<D> {
+    /// Lends the data to the job's future.
+    pub(crate) fn data(&self) -> MappedMutexGuard<'_, Option<D>, D> {
+        const LENT_ONCE: &str = "a running job's future is the only user of its data";
+        let data = self.data.try_lock().expect(LENT_ONCE);
+        AsyncMutexGuard::map(data, |data| data.as_mut().expect(LENT_ONCE))
+    }
+
+    fn take_data(&self) -> Option<D> {
+        self.data.try_lock()?.take()
+    }
+
     /// Records whether the next attempt needs its caller. If a swap has just made it so, this
     /// method returns in the caller's task.
     pub(crate) async fn set_needs_caller(&self, needs_caller: bool) {
         if self.needs_caller.swap(needs_caller, Ordering::Relaxed) || !needs_caller {
             return;
         }
-        if self.update(|send| send.stand_in.take()).flatten().is_some() {
+        if self.take_stand_in().is_some() {
             task::yield_now().await;
         }
     }
@@ -245,46 +243,103 @@ impl Job {
         self.needs_caller.load(Ordering::Relaxed)
     }
 
-    fn update<T>(&self, change: impl FnOnce(&mut Watched) -> T) -> Option<T> {
-        lock(&self.watchdog.state)
-            .sends
-            .get_mut(&self.number)
-            .map(change)
+    fn take_stand_in(&self) -> Option<StandIn> {
+        let mut state = lock(&self.watchdog.state);
+        state.sends.get_mut(&self.number)?.stand_in.take()
     }
 
-    fn advance(self: &Arc<Self>, stage: &mut Stage, poller: Poller, waker: &Waker) {
-        if let Stage::Running(send) = stage
-            && self.watchdog.record_poll(self.number, poller, waker)
-        {
+    /// Polls the send's future if this poller has to. It is ready once the job has ended.
+    fn advance(self: &Arc<Self>, poller: Poller, waker: &Waker) -> Poll<()> {
+        let mut future = lock(&self.future);
+        let Some(send) = &mut *future else {
+            return Poll::Ready(());
+        };
+
+        let runtime = Handle::current();
+        let mut contention = self.record_poll(poller, waker, runtime.id());
+        if let Some(reports) = &mut contention {
             let waker = Waker::from(Arc::clone(self));
             let poll = || send.as_mut().poll(&mut Context::from_waker(&waker));
-            let mut contention = std::mem::take(&mut *lock(&self.contention));
-            let polled = contention.observe(Observer(Arc::as_ptr(&self.watchdog).addr()), poll);
-            let is_blocked = contention.is_blocked;
-            *lock(&self.contention) = contention;
-
-            if polled.is_ready() {
-                self.end(stage);
-            } else if is_blocked && !self.needs_caller() {
-                self.update(|send| send.start_stand_in(&Handle::current()));
+            let observer = Observer(Arc::as_ptr(&self.watchdog).addr());
+            if reports.observe(observer, poll).is_ready() {
+                self.end(&mut future, contention);
+                return Poll::Ready(());
             }
         }
+
+        let mut state = lock(&self.watchdog.state);
+        if let (Some(contention), Some(send)) = (contention, state.sends.get_mut(&self.number)) {
+            send.contention = contention;
+            if send.contention.is_blocked && !self.needs_caller() {
+                send.start_stand_in(&runtime);
+            }
+        }
+        self.watchdog.watch(state, &runtime);
+        Poll::Pending
+    }
+
+    /// Records a poll. Returns the send's earlier reports if the poller must poll its future.
+    fn record_poll(
+        self: &Arc<Self>,
+        poller: Poller,
+        waker: &Waker,
+        runtime: Id,
+    ) -> Option<Contention> {
+        let mut state = lock(&self.watchdog.state);
+        let send = state.sends.entry(self.number).or_insert_with(|| Watched {
+            job: Arc::clone(self),
+            span: Span::current(),
+            contention: Contention::default(),
+            runtime,
+            waker: None,
+            is_woken: true,
+            unpolled_since: None,
+            stand_in: None,
+        });
+
+        let can_stay = !self.needs_caller() && send.runtime == runtime;
+        let _relieved = match (poller, &mut send.stand_in) {
+            (Poller::Caller, Some(stand_in)) if can_stay => {
+                stand_in.caller = Some(waker.clone());
+                return None;
+            }
+            (Poller::Caller, stand_in) => stand_in.take(),
+            (Poller::StandIn, Some(stand_in)) if stand_in.is_current() => None,
+            (Poller::StandIn, _) => return None,
+        };
+
+        let _previous = send.waker.replace(waker.clone());
+        send.runtime = runtime;
+        send.unpolled_since = None;
+        let is_woken = std::mem::take(&mut send.is_woken);
+        let contention = is_woken.then(|| std::mem::take(&mut send.contention));
+
+        // The previous waker and stand-in are dropped outside the lock.
+        drop(state);
+        contention
     }
 
     /// Drops the send's future, which releases everything that it holds, and ends its stand-in.
-    fn end(&self, stage: &mut Stage) {
-        if matches!(stage, Stage::Running(_)) {
-            let mut state = lock(&self.watchdog.state);
-            let watched = state.sends.remove(&self.number);
-            state.is_urgent |= watched.as_ref().is_some_and(Watched::blocks_its_caller);
-            drop(state);
-            *stage = Stage::Ended;
+    /// `last_poll` has the reports of the poll that finished the send.
+    fn end(&self, future: &mut SendFuture, last_poll: Option<Contention>) {
+        let mut state = lock(&self.watchdog.state);
+        let mut watched = state.sends.remove(&self.number);
+        if let (Some(watched), Some(contention)) = (&mut watched, last_poll) {
+            watched.contention = contention;
         }
+        state.is_urgent |= watched.as_ref().is_some_and(Watched::blocks_its_caller);
+
+        drop(state);
+        *future = None;
     }
 }
 
-impl Wake for Job {
+impl<D> Wake for Job<D> {
     fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
         let mut state = lock(&self.watchdog.state);
         state.is_quiet = false;
         let waker = state.sends.get_mut(&self.number).and_then(|send| {
@@ -293,14 +348,6 @@ impl Wake for Job {
         });
         drop(state);
         waker.into_iter().for_each(Waker::wake);
-    }
-}
-
-struct CancelOnDrop<'a>(&'a Job);
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.end(&mut lock(&self.0.stage));
     }
 }
 
@@ -317,17 +364,14 @@ impl Drop for StandIn {
     }
 }
 
-impl Watched {
+impl<D: Send + 'static> Watched<D> {
     fn start_stand_in(&mut self, runtime: &Handle) {
         if self.stand_in.is_some() {
             return;
         }
 
         let job = Arc::clone(&self.job);
-        let polling = poll_fn(move |cx| {
-            job.advance(&mut lock(&job.stage), Poller::StandIn, cx.waker());
-            Poll::<()>::Pending
-        });
+        let polling = poll_fn(move |cx| job.advance(Poller::StandIn, cx.waker()));
         self.stand_in = Some(StandIn {
             task: runtime
                 .spawn(polling.instrument(self.span.clone()))
@@ -338,25 +382,25 @@ impl Watched {
 
     fn blocks_its_caller(&self) -> bool {
         let is_awaited = self.stand_in.as_ref().is_none_or(|it| it.caller.is_some());
-        is_awaited && lock(&self.job.contention).is_blocked
+        is_awaited && self.contention.is_blocked
     }
 
     fn is_in_demand(&self) -> bool {
-        lock(&self.job.contention).is_in_demand()
+        self.contention.is_in_demand()
     }
 
     /// Whether a stand-in did not suffice, because the send waits for another neglected one.
     fn is_blocked_in_demand(&self) -> bool {
-        let contention = lock(&self.job.contention);
-        self.stand_in.is_some() && contention.is_blocked && contention.is_in_demand()
+        self.stand_in.is_some() && self.contention.is_blocked && self.is_in_demand()
     }
 
     fn is_running_out_of_time(&self, now: Instant) -> bool {
-        matches!(self.kind, Kind::Send { deadline } if now - self.began > (deadline - self.began) / 2)
+        let Job { kind, began, .. } = *self.job;
+        matches!(kind, Kind::Send { deadline } if now - began > (deadline - began) / 2)
     }
 
     fn has_responded(&self, probed_at: Instant) -> bool {
-        self.began <= probed_at && !self.has_ignored(probed_at)
+        self.job.began <= probed_at && !self.has_ignored(probed_at)
     }
 
     fn has_ignored(&self, probed_at: Instant) -> bool {

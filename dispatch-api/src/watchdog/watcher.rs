@@ -17,13 +17,13 @@ const MAX_PROBE_TICKS: usize = 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that checks the sends from one runtime, for as long as there are any.
-pub(super) struct Watcher {
-    pub(super) watchdog: Arc<Watchdog>,
+pub(super) struct Watcher<D> {
+    pub(super) watchdog: Arc<Watchdog<D>>,
     /// `None` once the runtime has been removed from the state.
     pub(super) runtime: Option<Id>,
 }
 
-impl Watcher {
+impl<D: Send + 'static> Watcher<D> {
     pub(super) async fn run(mut self) {
         while self.tick().await {
             if !self.check() {
@@ -70,7 +70,7 @@ impl Watcher {
         for send in state.sends.values_mut() {
             state.is_quiet &= send.waker.is_some();
             let runtime = running(&state.runtimes, send.runtime, now);
-            if runtime.is_none() && send.kind == Kind::Attempt {
+            if runtime.is_none() && send.job.kind == Kind::Attempt {
                 continue;
             }
 
@@ -124,7 +124,7 @@ impl Watcher {
         Some(now)
     }
 
-    fn count(&self, is_counted: impl Fn(&Watched) -> bool) -> usize {
+    fn count(&self, is_counted: impl Fn(&Watched<D>) -> bool) -> usize {
         let state = lock(&self.watchdog.state);
         state.sends.values().filter(|it| is_counted(it)).count()
     }
@@ -136,21 +136,22 @@ impl Watcher {
         let State {
             sends, runtimes, ..
         } = &mut *state;
-        let is_waiting = |it: &Watched| {
-            it.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
+        let is_waiting = |it: &Watched<D>| {
+            it.job.began <= probed_at && !it.has_ignored(probed_again_at) && it.blocks_its_caller()
         };
         let takes_all = is_urgent
             || sends
                 .values()
                 .any(|it| is_waiting(it) || it.is_blocked_in_demand());
-        let is_taken = |it: &Watched| it.has_ignored(probed_at) && (takes_all || it.is_in_demand());
+        let is_taken =
+            |it: &Watched<D>| it.has_ignored(probed_at) && (takes_all || it.is_in_demand());
 
         let (now, mut stranded) = (Instant::now(), Vec::new());
         for send in sends.values_mut().filter(|it| is_taken(it)) {
             match running(runtimes, send.runtime, now) {
                 Some(runtime) => send.start_stand_in(runtime),
                 // An eviction can duplicate a message, and a waiter outside has its own timeout.
-                None if !takes_all || send.kind == Kind::Attempt => {}
+                None if !takes_all || send.job.kind == Kind::Attempt => {}
                 None => stranded.push(Arc::clone(&send.job)),
             }
         }
@@ -164,27 +165,27 @@ impl Watcher {
     }
 
     /// Cancels a send, unless its caller has just returned.
-    fn evict(&self, job: &Job, probed_at: Instant) {
-        let Ok(mut stage) = job.stage.try_lock() else {
+    fn evict(&self, job: &Job<D>, probed_at: Instant) {
+        let Ok(mut future) = job.future.try_lock() else {
             return;
         };
         let state = lock(&self.watchdog.state);
         let send = state.sends.get(&job.number);
         if send.is_some_and(|send| send.has_ignored(probed_at)) {
             drop(state);
-            job.end(&mut stage);
+            job.end(&mut future, None);
         }
     }
 }
 
 /// Tokio signals the shutdown of a runtime only by dropping its tasks.
-impl Drop for Watcher {
+impl<D> Drop for Watcher<D> {
     fn drop(&mut self) {
         lock(&self.watchdog.state).remove_runtime(self.runtime);
     }
 }
 
-impl State {
+impl<D> State<D> {
     fn remove_runtime(&mut self, runtime: Option<Id>) {
         self.is_quiet = false;
         self.runtimes.retain(|it| Some(it.handle.id()) != runtime);

@@ -13,11 +13,6 @@ use crate::table::{Table, median, number, number_and_ratio};
 pub(crate) trait Choice: ValueEnum + Copy + Eq + Send + Sync + 'static {
     fn title(self) -> String;
 
-    /// Whether the program of `--baseline` has this choice too.
-    fn is_in_baseline(self) -> bool {
-        true
-    }
-
     fn name(self) -> String {
         let value = self.to_possible_value().expect("no variant is skipped");
         value.get_name().to_owned()
@@ -106,7 +101,7 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
                     baseline: None,
                 });
             }
-            if client != sdk && baseline.is_some() && client.is_in_baseline() {
+            if client != sdk && baseline.is_some() {
                 systems.push(System { client, baseline });
             }
         }

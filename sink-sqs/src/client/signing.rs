@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac;
 use aws_sigv4::sign::v4;
 use aws_smithy_types::date_time::{DateTime, Format};
 use dispatch_api::SinkError;
@@ -31,8 +32,10 @@ const AMZN_QUERY_MODE: HeaderName = HeaderName::from_static("x-amzn-query-mode")
 
 /// Signs the requests of one client, and caches the daily signing key.
 pub(super) struct Signer {
-    host: String,
+    host: HeaderValue,
     region: String,
+    /// The part of the credential scope that follows the date.
+    scope: String,
     key: Mutex<Option<DayKey>>,
 }
 
@@ -40,15 +43,17 @@ pub(super) struct Signer {
 struct DayKey {
     date: String,
     secret: Zeroizing<String>,
-    key: Zeroizing<Vec<u8>>,
+    key: hmac::Key,
 }
 
 impl Signer {
     /// `endpoint` must have no path, because the signature always covers `/`.
     pub(super) fn new(endpoint: &Url, region: &str) -> Self {
+        let host = &endpoint[Position::BeforeHost..Position::AfterPort];
         Self {
-            host: endpoint[Position::BeforeHost..Position::AfterPort].to_owned(),
+            host: HeaderValue::from_str(host).expect("a URL has no control characters"),
             region: region.to_owned(),
+            scope: format!("/{region}/{SERVICE}/aws4_request"),
             key: Mutex::default(),
         }
     }
@@ -68,13 +73,13 @@ impl Signer {
         credentials: &Credentials,
     ) -> Result<HeaderMap, SinkError> {
         let keys = credentials.for_signing();
-        let Self { host, region, .. } = self;
+        let (host, scope) = (self.host.to_str().map_err(failed)?, &self.scope);
 
         // Convert `2026-11-30T12:00:00.5Z` to `20261130T120000Z`.
-        let written = DateTime::from(time).fmt(Format::DateTime).map_err(failed)?;
-        let stamp = [&written[..19].replace(['-', ':'], ""), "Z"].concat();
+        let mut stamp = DateTime::from(time).fmt(Format::DateTime).map_err(failed)?;
+        stamp.replace_range(19.., "Z");
+        stamp.retain(|it| it != '-' && it != ':');
         let date = &stamp[..8];
-        let scope = [date, "/", region, "/", SERVICE, "/aws4_request"].concat();
 
         // The canonical request of SigV4, which lists the signed headers in alphabetical order.
         let (token_start, token, signed) = match keys.session_token() {
@@ -95,37 +100,49 @@ impl Signer {
             "\nx-amzn-query-mode:true\n\n",
             signed,
             "\n",
-            &sha256_hex(body),
+            Hex::of(digest(&SHA256, body)).as_str(),
         ]
         .concat();
 
-        let hash = sha256_hex(request.as_bytes());
-        let to_sign = ["AWS4-HMAC-SHA256\n", &stamp, "\n", &scope, "\n", &hash].concat();
+        let hash = Hex::of(digest(&SHA256, request.as_bytes()));
+        let to_sign = [
+            "AWS4-HMAC-SHA256\n",
+            &stamp,
+            "\n",
+            date,
+            scope,
+            "\n",
+            hash.as_str(),
+        ]
+        .concat();
         let authorization = [
             "AWS4-HMAC-SHA256 Credential=",
             keys.access_key_id(),
             "/",
-            &scope,
+            date,
+            scope,
             ", SignedHeaders=",
             signed,
             ", Signature=",
-            &self.signature(date, time, keys.secret_access_key(), &to_sign),
+            self.signature(date, time, keys.secret_access_key(), &to_sign)
+                .as_str(),
         ]
         .concat();
 
         let mut headers = HeaderMap::with_capacity(12);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+        headers.insert(header::HOST, self.host.clone());
         headers.insert(AMZ_TARGET, HeaderValue::from_static(target));
         headers.insert(AMZN_QUERY_MODE, HeaderValue::from_static("true"));
-        headers.insert(AMZ_DATE, HeaderValue::from_str(&stamp).map_err(failed)?);
-        headers.insert(header::AUTHORIZATION, sensitive(&authorization)?);
+        headers.insert(AMZ_DATE, HeaderValue::try_from(stamp).map_err(failed)?);
+        headers.insert(header::AUTHORIZATION, sensitive(authorization)?);
         if !token.is_empty() {
-            headers.insert(AMZ_SECURITY_TOKEN, sensitive(token)?);
+            headers.insert(AMZ_SECURITY_TOKEN, sensitive(token.to_owned())?);
         }
         Ok(headers)
     }
 
-    fn signature(&self, date: &str, time: SystemTime, secret: &str, to_sign: &str) -> String {
+    fn signature(&self, date: &str, time: SystemTime, secret: &str, to_sign: &str) -> Hex {
         // Poisoning is harmless, because the key is replaced in one assignment.
         let mut kept = self.key.lock().unwrap_or_else(PoisonError::into_inner);
         let key = match &mut *kept {
@@ -133,14 +150,13 @@ impl Signer {
             stale => stale.insert(DayKey {
                 date: date.to_owned(),
                 secret: Zeroizing::new(secret.to_owned()),
-                key: Zeroizing::new(
-                    v4::generate_signing_key(secret, time, &self.region, SERVICE)
-                        .as_ref()
-                        .to_vec(),
+                key: hmac::Key::new(
+                    hmac::HMAC_SHA256,
+                    v4::generate_signing_key(secret, time, &self.region, SERVICE).as_ref(),
                 ),
             }),
         };
-        v4::calculate_signature(&*key.key, to_sign.as_bytes())
+        Hex::of(hmac::sign(&key.key, to_sign.as_bytes()))
     }
 }
 
@@ -150,16 +166,23 @@ impl fmt::Debug for Signer {
     }
 }
 
-/// Avoids `hex::encode`, which appends one digit at a time and takes four times the instructions.
-fn sha256_hex(bytes: &[u8]) -> String {
-    let mut digits = vec![0; 64];
-    hex::encode_to_slice(digest(&SHA256, bytes), &mut digits)
-        .expect("32 bytes are written as 64 digits");
-    String::from_utf8(digits).expect("hex digits are ASCII")
+/// A digest or a signature, as lower-case hex digits.
+struct Hex([u8; 64]);
+
+impl Hex {
+    fn of(bytes: impl AsRef<[u8]>) -> Self {
+        let mut digits = [0; 64];
+        hex::encode_to_slice(bytes, &mut digits).expect("32 bytes are written as 64 digits");
+        Self(digits)
+    }
+
+    fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("hex digits are ASCII")
+    }
 }
 
-fn sensitive(value: &str) -> Result<HeaderValue, SinkError> {
-    let mut value = HeaderValue::from_str(value).map_err(failed)?;
+fn sensitive(value: String) -> Result<HeaderValue, SinkError> {
+    let mut value = HeaderValue::try_from(value).map_err(failed)?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -75,7 +75,7 @@ impl Sink for QueueSink {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         let sink = self.resolve(envelope)?;
-        match sink.deliver(envelope, ctx).await {
+        match sink.deliver_unboxed(envelope, ctx).await {
             // Other senders wait for a grant to spread. The SDK, which this one replaces, does not.
             Err(error) if error.code() == "KmsAccessDenied" => Err(error.lasting()),
             result => result,

@@ -7,6 +7,7 @@ use dispatch_api::{Envelope, SinkError};
 
 use crate::options::SinkConfig;
 use crate::options::attributes::{MAX_ATTRIBUTES, check_attribute, check_characters};
+use crate::wire::TRACE_HEADER;
 
 pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
@@ -15,6 +16,8 @@ pub(super) const DATA_TYPE: &str = "String";
 
 /// The attributes that yield to the caller's in the message format. In the raw format, all do.
 const OPTIONAL: [&str; 2] = ["ankusa_ordering_key", "ankusa_event_type"];
+
+const MAX_TRACE_HEADER_BYTES: usize = 256;
 
 /// Returns as many of the library's `standard` attributes as fit beside `body`, followed by the
 /// message's `own` and the sink's fixed ones.
@@ -35,11 +38,13 @@ pub(super) fn select<'a>(
         })?;
     }
 
-    let is_replaced = |name| own.iter().any(|(own, _)| own == name);
-    let fixed = config.attributes.0.iter();
-    let added = own
-        .iter()
-        .chain(fixed.filter(|(name, _)| !is_replaced(name)));
+    let exceeds_limit = || {
+        let bytes = added(config, own).map(|(name, value)| size(name, value));
+        bytes.clone().count() > MAX_ATTRIBUTES
+            || body.len() + bytes.sum::<usize>() > config.max_message_bytes
+    };
+    let omits_header = trace_header(config, own).is_some() && exceeds_limit();
+    let added = added(config, own).filter(|(name, _)| !(omits_header && name == TRACE_HEADER));
     let count = added.clone().count();
 
     standard.retain(|(name, value)| {
@@ -74,6 +79,45 @@ pub(super) fn select<'a>(
 
     standard.extend(added.map(|(name, value)| (&**name, Cow::Borrowed(&**value))));
     Ok(standard)
+}
+
+/// Returns the message's `own` attributes, and the sink's fixed ones that they do not replace.
+fn added<'a>(
+    config: &'a SinkConfig,
+    own: &'a [(String, String)],
+) -> impl Iterator<Item = &'a (String, String)> + Clone {
+    let fixed = config.attributes.0.iter();
+    own.iter()
+        .chain(fixed.filter(|(name, _)| own.iter().all(|(own, _)| own != name)))
+}
+
+/// Returns the attribute of a plain message that is also sent as the system's trace header.
+pub(super) fn trace_header<'a>(
+    config: &'a SinkConfig,
+    own: &'a [(String, String)],
+) -> Option<&'a str> {
+    let (_, header) = added(config, own).find(|(name, _)| name == TRACE_HEADER)?;
+    (config.is_plain && is_trace_header(header)).then_some(header)
+}
+
+/// SQS rejects a message with a malformed X-Ray header, so a doubtful one stays an ordinary attribute.
+fn is_trace_header(header: &str) -> bool {
+    let is_hex =
+        |text: &str, digits| text.len() == digits && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_field = |field: &str| match field.split_once('=') {
+        Some(("Root", id)) => {
+            let parts = id.strip_prefix("1-").and_then(|it| it.split_once('-'));
+            parts.is_some_and(|(time, random)| is_hex(time, 8) && is_hex(random, 24))
+        }
+        Some(("Parent", id)) => is_hex(id, 16),
+        Some(("Sampled", decision)) => matches!(decision, "0" | "1" | "?"),
+        other => other.is_some() && field.bytes().all(|it| it.is_ascii_graphic()),
+    };
+
+    let mut fields = header.split_terminator(';');
+    header.len() <= MAX_TRACE_HEADER_BYTES
+        && fields.clone().any(|it| it.starts_with("Root="))
+        && fields.all(is_field)
 }
 
 /// Returns the only standard attributes of a plain message: the envelope's trace context, unless

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use dispatch_api::batch::{Answer, BatchEntry, BatchSettings, Batcher, QueueFull};
 use dispatch_api::plugin::{HostServices, InFlight};
 use dispatch_api::retry::throttle_after;
-use futures_util::future::poll_immediate;
+use futures_util::future::try_join;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::task::yield_now;
 
 use super::message::{EncodedMessage, SendingSink};
@@ -76,32 +76,38 @@ impl SharedBatcher {
     /// Queues the message, and waits for its result.
     ///
     /// `eager` counts the deliveries of a sink that does not linger while it is idle.
-    pub(super) async fn submit(
-        &self,
+    pub(super) fn submit<'a>(
+        &'a self,
         entry: BatchEntry<EncodedMessage>,
-        eager: Option<&InFlight>,
-    ) -> Answer {
+        eager: Option<&'a InFlight>,
+    ) -> impl Future<Output = Answer> + Send {
         let attempt = entry.entry.attempt;
-        let full = |full: QueueFull| full.into_error(throttle_after(attempt, self.services.draw()));
-        let batcher = &self.queue.batcher;
-        let mut answer = pin!(batcher.submit(entry, full));
+        let full =
+            move |full: QueueFull| full.into_error(throttle_after(attempt, self.services.draw()));
+        let answer = self.queue.batcher.submit(entry, full);
 
-        // A delivery that is counted but not queued has just been answered. Its caller may send again.
-        let is_idle = |deliveries: &InFlight| batcher.load() == (deliveries.count() as usize, 0);
-        let is_partial = |it: &&InFlight| (it.count() as usize) < self.settings.max_entries.get();
-        if let Some(deliveries) = eager.filter(is_partial) {
-            if let Some(answer) = poll_immediate(&mut answer).await {
-                return answer;
-            }
-            if is_idle(deliveries) {
-                // Sends that start together with this one join its batch meanwhile.
-                yield_now().await;
-                if is_idle(deliveries) {
-                    batcher.flush();
-                }
+        // `try_join` polls in order, so the entry is queued first, and a rejection returns at once.
+        try_join(answer, self.flush_if_idle(eager).map(Ok)).map_ok(|(receipt, ())| receipt)
+    }
+
+    async fn flush_if_idle(&self, eager: Option<&InFlight>) {
+        if eager.is_some_and(|it| self.is_idle(it)) {
+            // Sends that start together with this one join its batch meanwhile.
+            yield_now().await;
+            if eager.is_some_and(|it| self.are_all_queued(it)) {
+                self.flush();
             }
         }
-        answer.await
+    }
+
+    fn is_idle(&self, deliveries: &InFlight) -> bool {
+        let is_partial = (deliveries.count() as usize) < self.settings.max_entries.get();
+        is_partial && self.are_all_queued(deliveries)
+    }
+
+    /// A delivery that is counted but not queued has just been answered. Its caller may send again.
+    fn are_all_queued(&self, deliveries: &InFlight) -> bool {
+        self.queue.batcher.load() == (deliveries.count() as usize, 0)
     }
 
     /// Registers this sink's settings with the batcher. Only the first call has an effect.

@@ -1,5 +1,6 @@
 //! Validates, measures and encodes one message, without network access.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fmt;
 use std::num::NonZeroU32;
@@ -18,10 +19,14 @@ use crate::client::Client;
 use crate::options::attributes::first_rejected;
 use crate::options::group_id::{InvalidId, check_id, id_of_key};
 use crate::options::{SinkConfig, whole_seconds};
+use crate::wire::TRACE_HEADER;
 use crate::wire::digest::{self, Md5Hex};
 
 /// The longest delay that SQS allows.
 const MAX_DELAY: Duration = Duration::from_secs(900);
+
+/// The remedy for a plain message that is too large. `SqsQueue` has no option that would help.
+pub(super) const SEND_LESS: &str = "split the payload, or store it elsewhere and send a reference";
 
 /// The fields of a message, validated against the SQS rules that can be checked locally.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,6 +37,8 @@ pub(crate) struct MessageFields<'a> {
     pub(crate) quoted_body: &'a str,
     /// The attributes' names and values. No value is empty.
     pub(crate) attributes: Attributes<'a>,
+    /// The system attribute `AWSTraceHeader`.
+    pub(crate) trace_header: Option<&'a str>,
     /// Required on a FIFO queue, and optional on a standard queue.
     pub(crate) group_id: Option<String>,
     /// Set only on a FIFO queue.
@@ -84,23 +91,25 @@ pub(crate) fn with_fields<T>(
 
         // SQS does not count the group id and the deduplication id.
         let size = body.len() + attributes::total_size(&attributes);
-        let max = config.max_message_bytes;
-        if size > max {
-            return Err(too_large(size, max));
+        if size > config.max_message_bytes {
+            return Err(too_large(config, size));
         }
 
         let group_id = group_id(config, envelope, ctx);
         if let Some(group_id) = &group_id {
-            check_id(group_id).map_err(invalid_group_id)?;
+            check_id(group_id).map_err(|fault| invalid_group_id(config, fault))?;
         }
 
+        // Only a delay of zero gets here for a FIFO queue, which has no delays per message.
+        let delay = ctx.delay().filter(|_| !config.queue.is_fifo());
         Ok(read(MessageFields {
             body,
             quoted_body: &buffer.quoted,
             attributes,
+            trace_header: attributes::trace_header(config, ctx.attributes()),
             group_id,
             deduplication_id: deduplication::id(config, envelope, ctx)?,
-            delay_seconds: ctx.delay().map(delay_seconds).transpose()?,
+            delay_seconds: delay.map(delay_seconds).transpose()?,
             size,
         }))
     })
@@ -142,6 +151,7 @@ pub(crate) struct EncodedMessage {
     pub(crate) attempt: NonZeroU32,
     /// Whether a throttle gives it the same backoff as its batch, so that the retry is a batch too.
     pub(crate) shares_jitter: bool,
+    pub(crate) is_plain: bool,
     pub(crate) sink: Arc<SendingSink>,
     /// The caller's span, if this is a direct delivery that waits in the batcher.
     pub(crate) direct_caller: Option<Box<Span>>,
@@ -163,6 +173,7 @@ impl EncodedMessage {
             size: fields.size,
             attempt,
             shares_jitter: false,
+            is_plain: false,
             sink: Arc::clone(sink),
             direct_caller: None,
         }
@@ -248,35 +259,20 @@ fn with_buffer<T>(write: impl FnOnce(&mut EncodeBuffer) -> T) -> T {
 /// Encodes the members of a message's JSON object, without braces.
 fn members(fields: &MessageFields<'_>) -> String {
     // Sized for a typical message and not the worst case, because many are queued at once.
-    const IDS_AND_FRAME: usize = 192;
-    let attributes: usize = fields
-        .attributes
-        .iter()
-        .map(|(name, value)| name.len() + value.len() + 44)
-        .sum();
-    let mut out = String::with_capacity(fields.quoted_body.len() + attributes + IDS_AND_FRAME);
+    const MEMBER_FRAME: usize = 44;
+    let attributes = (fields.attributes.iter()).map(|(name, value)| name.len() + value.len());
+    let ids = fields.group_id.iter().chain(&fields.deduplication_id);
+    let lengths = attributes
+        .chain(ids.map(String::len))
+        .chain([fields.quoted_body.len()]);
+    let mut out = String::with_capacity(lengths.map(|length| length + MEMBER_FRAME).sum());
 
     out.push_str("\"MessageBody\":");
     out.push_str(fields.quoted_body);
 
-    // SQS rejects an empty `MessageAttributes` object.
-    if !fields.attributes.is_empty() {
-        out.push_str(",\"MessageAttributes\":{");
-        for (index, (name, value)) in fields.attributes.iter().enumerate() {
-            if index > 0 {
-                out.push(',');
-            }
-            // A valid name needs no escaping.
-            out.push('"');
-            out.push_str(name);
-            out.push_str("\":{\"DataType\":\"");
-            out.push_str(DATA_TYPE);
-            out.push_str("\",\"StringValue\":");
-            push_json_string(&mut out, value);
-            out.push('}');
-        }
-        out.push('}');
-    }
+    push_attributes(&mut out, "MessageAttributes", &fields.attributes);
+    let system = fields.trace_header.map(|it| (TRACE_HEADER, it.into()));
+    push_attributes(&mut out, "MessageSystemAttributes", system.as_slice());
 
     if let Some(seconds) = fields.delay_seconds {
         out.push_str(",\"DelaySeconds\":");
@@ -291,6 +287,29 @@ fn members(fields: &MessageFields<'_>) -> String {
         push_json_string(&mut out, id);
     }
     out
+}
+
+fn push_attributes(out: &mut String, member: &str, attributes: &[(&str, Cow<'_, str>)]) {
+    // SQS rejects an empty object.
+    if attributes.is_empty() {
+        return;
+    }
+
+    out.extend([",\"", member, "\":{"]);
+    for (index, (name, value)) in attributes.iter().enumerate() {
+        if index > 0 {
+            out.push(',');
+        }
+        // A valid name needs no escaping.
+        out.push('"');
+        out.push_str(name);
+        out.push_str("\":{\"DataType\":\"");
+        out.push_str(DATA_TYPE);
+        out.push_str("\",\"StringValue\":");
+        push_json_string(out, value);
+        out.push('}');
+    }
+    out.push('}');
 }
 
 /// Converts a hook's body to an SQS message body, which must be non-empty text.
@@ -324,31 +343,35 @@ fn delay_seconds(delay: Duration) -> Result<u64, SinkError> {
     Ok(whole_seconds(delay).as_secs())
 }
 
-fn too_large(size: usize, max: usize) -> SinkError {
-    SinkError::permanent(
-        "MessageTooLarge",
-        format!(
-            "the message of {size} bytes, including attributes, exceeds the maximum of {max}: \
-             raise max_message_bytes if the queue allows it, or use a claim check (not with the \
+fn too_large(config: &SinkConfig, size: usize) -> SinkError {
+    let max = config.max_message_bytes;
+    let remedy = match config.is_plain {
+        true => SEND_LESS,
+        false => {
+            "raise max_message_bytes if the queue allows it, or use a claim check (not with the \
              raw format)"
-        ),
-    )
+        }
+    };
+    let text = format!(
+        "the message of {size} bytes, including attributes, exceeds the maximum of {max}: {remedy}"
+    );
+    SinkError::permanent("MessageTooLarge", text)
 }
 
-fn invalid_group_id(fault: InvalidId) -> SinkError {
-    SinkError::permanent(
-        "InvalidGroupId",
-        format!(
-            "invalid message group id: {fault}; set message_group_id, or give the message a group \
-             (the default group consists of the tenant and source)"
-        ),
-    )
+fn invalid_group_id(config: &SinkConfig, fault: InvalidId) -> SinkError {
+    let remedy = match config.is_plain {
+        true => "give the message a group",
+        false => "set message_group_id, or give the message a group",
+    };
+    let text = format!(
+        "invalid message group id: {fault}; {remedy} (the default group consists of the tenant and \
+         source)"
+    );
+    SinkError::permanent("InvalidGroupId", text)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::borrow::Cow;
-
     use super::*;
     use crate::options::SinkOptions;
     use crate::send::batch::tests::nowhere;
@@ -391,6 +414,7 @@ mod tests {
             group_id: Some("quay-7/harbor".to_owned()),
             deduplication_id: Some("i-1".to_owned()),
             delay_seconds: None,
+            trace_header: None,
             size: 0,
         }
     }

@@ -16,13 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::batch::{BatchEntry, BatchSettings};
+use dispatch_api::batch::{Answer, BatchEntry, BatchSettings};
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{
     CheckStatus, ConcurrencyLimit, Description, Diagnosis, DrainReport, Fingerprint, Guarantees,
     HostServices, Ordering, Problems, SinkCore, WithFormat,
 };
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+use futures_util::future::{Either, ready};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tracing::Span;
@@ -294,6 +295,8 @@ impl SqsSink {
     /// - The attributes are the message's own, those of the option `attributes`, and an envelope's
     ///   trace context if it fits. The library reserves none of a message's names, so a received
     ///   message can be sent on with its attributes.
+    /// - A valid X-Ray header in the attribute `AWSTraceHeader` is also sent as the system attribute
+    ///   of that name. The ordinary attribute is then omitted if the message has no room for it.
     /// - A message has a deduplication id only if you
     ///   [set one](dispatch_api::Outgoing::deduplication_id), so a FIFO queue's
     ///   `ContentBasedDeduplication` applies. Messages with and without an id are sent in separate
@@ -375,46 +378,64 @@ impl SqsSink {
         with_fields(&self.config, envelope, ctx, |fields| {
             let mut message = EncodedMessage::new(&fields, attempt, &self.sending);
             message.shares_jitter = self.purpose == Purpose::Application;
+            message.is_plain = self.config.is_plain;
             // On a standard queue, a message group affects fairness but not order.
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());
             (message, ordering_key)
         })
     }
 
-    async fn send(
-        &self,
+    /// Implements [`Sink::deliver`], for a wrapper that needs no second box.
+    pub(crate) fn deliver_unboxed<'a>(
+        &'a self,
+        envelope: &'a Envelope,
+        ctx: &'a DeliveryContext,
+    ) -> impl Future<Output = Answer> + Send {
+        let send = move |ctx: Cow<'a, _>| match self.send(envelope, &ctx) {
+            Ok(sending) => Either::Left(sending),
+            Err(error) => Either::Right(ready(Err(error))),
+        };
+        self.core.deliver(self, envelope, ctx, send)
+    }
+
+    /// Encodes the message, and returns the future that sends it. An `async fn` would keep the
+    /// context and copies of the entry for as long as the delivery waits.
+    fn send<'a>(
+        &'a self,
         envelope: &Envelope,
-        ctx: Cow<'_, DeliveryContext>,
-    ) -> Result<Receipt, SinkError> {
+        ctx: &DeliveryContext,
+    ) -> Result<impl Future<Output = Answer> + Send + use<'a>, SinkError> {
         let deadline = ctx.deadline_within(self.config.connection.timeout)?;
         let (message, ordering_key) =
             ctx.encode_fitting(envelope, |ctx| self.encode(envelope, ctx))?;
 
-        match &self.batcher {
-            Some(batcher) if !ctx.is_direct() || ordering_key.is_some() => {
-                let tenant = envelope.tenant_id().unwrap_or_default();
-                let mut entry = BatchEntry::new(tenant, message.size, message);
-                if let Some(key) = ordering_key {
-                    entry = entry.with_ordering_key(key);
-                }
-                if ctx.is_direct() {
-                    entry = entry.direct(self.config.connection.timeout);
-                    entry.entry.direct_caller = Some(Box::new(Span::current()));
-                } else {
-                    batcher.join();
-                }
-                if let Some(departure) = ctx.queued() {
-                    entry = entry.with_departure(departure);
-                } else if let Some(deadline) = ctx.deadline() {
-                    entry = entry.with_deadline(deadline);
-                }
-
-                let eager = self.is_eager.then(|| self.core.in_flight());
-                batcher.submit(entry, eager).await
-            }
+        let is_queued = !ctx.is_direct() || ordering_key.is_some();
+        let Some(batcher) = self.batcher.as_ref().filter(|_| is_queued) else {
+            let single = async move { self.sender.send_single(&message, deadline).await };
             // Boxed, to keep the future of a batched delivery small.
-            _ => Box::pin(self.sender.send_single(&message, deadline)).await,
+            return Ok(Either::Left(Box::pin(single)));
+        };
+
+        // An empty `Arc<str>` needs no allocation.
+        let tenant = envelope.tenant_id().map(Arc::<str>::from);
+        let mut entry = BatchEntry::new(tenant.unwrap_or_default(), message.size, message);
+        if let Some(key) = ordering_key {
+            entry = entry.with_ordering_key(key);
         }
+        if ctx.is_direct() {
+            entry = entry.direct(self.config.connection.timeout);
+            entry.entry.direct_caller = Some(Box::new(Span::current()));
+        } else {
+            batcher.join();
+        }
+        if let Some(departure) = ctx.queued() {
+            entry = entry.with_departure(departure);
+        } else if let Some(deadline) = ctx.deadline() {
+            entry = entry.with_deadline(deadline);
+        }
+
+        let eager = self.is_eager.then(|| self.core.in_flight());
+        Ok(Either::Right(batcher.submit(entry, eager)))
     }
 }
 
@@ -425,8 +446,7 @@ impl Sink for SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
-        let send = |ctx| self.send(envelope, ctx);
-        self.core.deliver(self, envelope, ctx, send).await
+        self.deliver_unboxed(envelope, ctx).await
     }
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {

@@ -7,7 +7,7 @@ use dispatch_api::retry::{Draw, throttle_after};
 use dispatch_api::{Outcome, Receipt, SinkError};
 
 use super::deduplication;
-use super::message::EncodedMessage;
+use super::message::{EncodedMessage, SEND_LESS};
 use crate::errors::{ReplyContext, SentMessage, is_too_long, not_json, unexpected};
 use crate::http::HttpReply;
 use crate::wire::digest::Md5Hex;
@@ -94,11 +94,14 @@ fn request_error(
     let reply = &context.exchange.reply;
     // An oversized batch is split and resent, so only a single message can be too large.
     if count == 1 && is_too_long(reply) {
-        return reply.identify(SinkError::permanent(
-            "MessageTooLarge",
-            "the queue or a proxy rejected this message as too large: raise that limit, or use a \
-             claim check and lower inline_max_bytes (not with the raw format)",
-        ));
+        let remedy = match message.is_plain {
+            true => SEND_LESS,
+            false => "use a claim check and lower inline_max_bytes (not with the raw format)",
+        };
+        let text = format!(
+            "the queue or a proxy rejected this message as too large: raise that limit, or {remedy}"
+        );
+        return reply.identify(SinkError::permanent("MessageTooLarge", text));
     }
 
     let error = sending(context, message, draw).request_error();
@@ -156,14 +159,11 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
     Ok(receipt)
 }
 
-fn mismatch(what: &str, expected: &Md5Hex, returned: &str) -> SinkError {
+fn mismatch(what: &str, expected: &Md5Hex, returned: &[u8]) -> SinkError {
     // Anything else could be an echo of the payload.
-    let is_digest = returned.len() == 32 && returned.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let returned = if is_digest {
-        returned
-    } else {
-        "a malformed one"
-    };
+    let is_digest = returned.len() == 32 && returned.iter().all(u8::is_ascii_hexdigit);
+    let returned = str::from_utf8(returned).ok().filter(|_| is_digest);
+    let returned = returned.unwrap_or("a malformed one");
     SinkError::transient(
         Outcome::Unknown,
         "Md5Mismatch",

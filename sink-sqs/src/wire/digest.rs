@@ -5,6 +5,7 @@ use std::fmt;
 // The SQS protocol prescribes MD5. It only detects corruption in transit, and is not used for
 // authentication or any other security purpose.
 use md5::{Digest, Md5};
+use smallvec::SmallVec;
 
 /// A digest as lower-case hex.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,8 +20,8 @@ impl Md5Hex {
     }
 
     /// Compares this digest with one from a response, ignoring case.
-    pub(crate) fn matches(&self, shown: &str) -> bool {
-        self.0.eq_ignore_ascii_case(shown.as_bytes())
+    pub(crate) fn matches(&self, shown: impl AsRef<[u8]>) -> bool {
+        self.0.eq_ignore_ascii_case(shown.as_ref())
     }
 }
 
@@ -45,7 +46,7 @@ pub(crate) fn body_md5(body: &str) -> Md5Hex {
 pub(crate) fn attributes_md5<'a>(
     attributes: impl IntoIterator<Item = (&'a str, &'a str, &'a [u8])>,
 ) -> Option<Md5Hex> {
-    let mut attributes: Vec<_> = attributes.into_iter().collect();
+    let mut attributes: SmallVec<[_; 10]> = attributes.into_iter().collect();
     if attributes.is_empty() {
         return None;
     }
@@ -53,7 +54,7 @@ pub(crate) fn attributes_md5<'a>(
     // SQS sorts names by byte value, not by locale.
     attributes.sort_unstable_by_key(|(name, _, _)| *name);
     // Buffer the input, because hashing many small pieces costs more than copying them.
-    let mut hashed = Vec::with_capacity(512);
+    let mut hashed = SmallVec::new();
     for (name, data_type, value) in attributes {
         push_with_length(&mut hashed, name.as_bytes());
         push_with_length(&mut hashed, data_type.as_bytes());
@@ -66,7 +67,7 @@ pub(crate) fn attributes_md5<'a>(
     Some(Md5Hex::of(&hashed))
 }
 
-fn push_with_length(out: &mut Vec<u8>, bytes: &[u8]) {
+fn push_with_length(out: &mut SmallVec<[u8; 512]>, bytes: &[u8]) {
     // SQS messages are far smaller than 4 GiB, so the length always fits.
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_be_bytes());

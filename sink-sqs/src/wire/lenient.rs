@@ -8,6 +8,7 @@ use std::marker::PhantomData;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use smallvec::SmallVec;
 
 /// Deserializes a field, or returns `None` if it is null or has the wrong type.
 pub(super) fn lenient<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
@@ -18,12 +19,15 @@ where
     deserializer.deserialize_any(Lenient(PhantomData))
 }
 
-/// Deserializes a digest. Some servers send an empty string instead of omitting it.
-pub(super) fn digest<'de, D: Deserializer<'de>>(
+/// The bytes of a string. A digest or an entry id needs no allocation.
+pub(crate) type ShortText = SmallVec<[u8; 32]>;
+
+/// Deserializes a digest or an entry id. Some servers send an empty string instead of omitting it.
+pub(super) fn short_text<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<Option<String>, D::Error> {
-    let digest: Option<String> = lenient(deserializer)?;
-    Ok(digest.filter(|digest| !digest.is_empty()))
+) -> Result<Option<ShortText>, D::Error> {
+    let text = lenient(deserializer)?.map(|Text(text)| text);
+    Ok(text.filter(|text| !text.is_empty()))
 }
 
 /// Deserializes an array, skipping invalid elements.
@@ -47,6 +51,28 @@ where
     let read = |(name, Element(value)): (String, Element<T>)| Some((name, value?));
     let members = members.unwrap_or_default().into_iter();
     Ok(members.filter_map(read).collect())
+}
+
+struct Text(ShortText);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(TextVisitor)
+    }
+}
+
+struct TextVisitor;
+
+impl Visitor<'_> for TextVisitor {
+    type Value = Text;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<Text, E> {
+        Ok(Text(ShortText::from_slice(value.as_bytes())))
+    }
 }
 
 struct Element<T>(Option<T>);

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use dispatch_api::message::push_json_string;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::lenient::{digest, lenient, list, map};
+use self::lenient::{ShortText, lenient, list, map, short_text};
 
 /// The maximum number of entries that SQS accepts in a batch request.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 10;
@@ -252,10 +252,10 @@ pub(crate) struct Sent {
     pub(crate) index: Option<usize>,
     #[serde(deserialize_with = "lenient")]
     pub(crate) message_id: Option<String>,
-    #[serde(rename = "MD5OfMessageBody", deserialize_with = "digest")]
-    pub(crate) body_md5: Option<String>,
-    #[serde(rename = "MD5OfMessageAttributes", deserialize_with = "digest")]
-    pub(crate) attributes_md5: Option<String>,
+    #[serde(rename = "MD5OfMessageBody", deserialize_with = "short_text")]
+    pub(crate) body_md5: Option<ShortText>,
+    #[serde(rename = "MD5OfMessageAttributes", deserialize_with = "short_text")]
+    pub(crate) attributes_md5: Option<ShortText>,
     #[serde(deserialize_with = "lenient")]
     pub(crate) sequence_number: Option<String>,
 }
@@ -285,7 +285,8 @@ pub(crate) struct FailedEntry {
 
 /// Parses an entry id as an index into the request.
 fn entry_index<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
-    let id: String = lenient(deserializer)?.unwrap_or_default();
+    let id = short_text(deserializer)?.unwrap_or_default();
+    let id = str::from_utf8(&id).unwrap_or_default();
     // `parse` accepts ids such as `+1` and `01`, which no request contains.
     let is_written_so = id == "0" || !id.starts_with(['0', '+']);
     Ok(id.parse().ok().filter(|_| is_written_so))
@@ -307,10 +308,10 @@ pub(crate) struct ReceivedMessage {
     pub(crate) receipt_handle: Option<String>,
     #[serde(deserialize_with = "lenient")]
     pub(crate) body: Option<String>,
-    #[serde(rename = "MD5OfBody", deserialize_with = "digest")]
-    pub(crate) body_md5: Option<String>,
-    #[serde(rename = "MD5OfMessageAttributes", deserialize_with = "digest")]
-    pub(crate) attributes_md5: Option<String>,
+    #[serde(rename = "MD5OfBody", deserialize_with = "short_text")]
+    pub(crate) body_md5: Option<ShortText>,
+    #[serde(rename = "MD5OfMessageAttributes", deserialize_with = "short_text")]
+    pub(crate) attributes_md5: Option<ShortText>,
     #[serde(rename = "Attributes", deserialize_with = "lenient")]
     pub(crate) system: Option<SystemAttributes>,
     #[serde(deserialize_with = "map")]
@@ -439,7 +440,7 @@ mod tests {
         )
         .unwrap();
         let expected = Sent {
-            body_md5: Some("b".to_owned()),
+            body_md5: Some(ShortText::from_slice(b"b")),
             sequence_number: Some("18".to_owned()),
             ..Sent::default()
         };

@@ -1,6 +1,7 @@
 //! Plain messages, which carry only what their caller gave.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::message::{Format, HeaderForwarding};
 use dispatch_api::plugin::BuiltSink;
@@ -163,5 +164,70 @@ fn only_the_attributes_of_the_library_yield_to_a_raw_body() {
         let hook = envelope_of("x".repeat(length)).with_trace("p", None);
         let size = sink.preflight(&hook, &ctx);
         assert_eq!(size.as_ref().copied().map_err(|it| it.code()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_valid_trace_header_is_a_system_attribute_and_its_copy_yields_to_the_limits() {
+    const VALID: &str =
+        "Root=1-67891233-abcdef012345678912345678;Parent=53995c3f42cd8ad8;Sampled=1";
+    let bench = Bench::standard().await;
+    let sender = Sender::new(plain(&bench.server, QUEUE));
+
+    for (header, others, length, system, copy) in [
+        (VALID, 9, 1, Some(VALID), Some(VALID)),
+        (VALID, 10, 1, Some(VALID), None),
+        (VALID, 0, 1 << 20, Some(VALID), None),
+        ("Root=1-2-3", 0, 1, None, Some("Root=1-2-3")),
+        ("Sampled=1", 0, 1, None, Some("Sampled=1")),
+    ] {
+        let mut message = Outgoing::text("x".repeat(length)).attribute("AWSTraceHeader", header);
+        for index in 0..others {
+            message = message.attribute(format!("a{index}"), "v");
+        }
+        sender.send(message).await.unwrap();
+
+        let entry = bench.batches().pop().unwrap().remove(0);
+        let header_in = |member| entry[member]["AWSTraceHeader"]["StringValue"].as_str();
+        assert_eq!(header_in("MessageSystemAttributes"), system);
+        assert_eq!(header_in("MessageAttributes"), copy);
+    }
+}
+
+#[tokio::test]
+async fn a_delay_of_zero_reaches_a_standard_queue_and_is_omitted_for_a_fifo_queue() {
+    let message = Outgoing::from("x").delay(Duration::ZERO);
+    for (bench, queue, message, expected) in [
+        (Bench::standard().await, QUEUE, message.clone(), json!(0)),
+        (
+            Bench::fifo().await,
+            FIFO_QUEUE,
+            message.deduplication_id("1"),
+            json!(null),
+        ),
+    ] {
+        let sender = Sender::new(plain(&bench.server, queue));
+        sender.send(message).await.unwrap();
+        assert_eq!(bench.batches()[0][0]["DelaySeconds"], expected);
+    }
+}
+
+#[tokio::test]
+async fn an_error_recommends_no_option_that_a_queue_handle_lacks() {
+    let bench = Bench::fifo().await;
+    let sender = Sender::new(plain(&bench.server, FIFO_QUEUE));
+
+    for (message, advice) in [
+        (
+            Outgoing::from("x".repeat(1_100_000)),
+            "1048576: split the payload",
+        ),
+        (
+            Outgoing::from("x").tenant("a b"),
+            "; give the message a group",
+        ),
+    ] {
+        let error = sender.send(message).await.unwrap_err();
+        assert!(error.text().contains(advice), "{error}");
     }
 }

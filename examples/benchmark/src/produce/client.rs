@@ -39,10 +39,6 @@ impl Choice for Client {
             Self::Sdk => "SDK loop",
         })
     }
-
-    fn is_in_baseline(self) -> bool {
-        self != Self::Plain
-    }
 }
 
 #[derive(Clone, Debug, Args)]

@@ -27,6 +27,7 @@ fn message() -> EncodedMessage {
         group_id: None,
         deduplication_id: None,
         delay_seconds: None,
+        trace_header: None,
         size: 0,
     };
     EncodedMessage::new(&fields, NonZeroU32::MIN, &nowhere())

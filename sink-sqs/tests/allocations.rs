@@ -1,0 +1,86 @@
+//! Counts the allocations and the memory of `SqsQueue::send`. These tests have their own program,
+//! because they replace its allocator. Pass `--nocapture` to see the figures.
+//!
+//! Only the test's thread is counted. It runs the HTTP client, but not the server.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
+
+use std::sync::{Arc, mpsc};
+
+use allocation_counter::measure;
+use dispatch_api::plugin::HostServices;
+use futures_util::future::poll_immediate;
+use sink_sqs::{Outgoing, QueueOptions, SqsQueue};
+use sink_testkit::sqs::SqsServer;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinSet, unconstrained};
+
+fn with_queue(test: impl FnOnce(&Runtime, SqsQueue)) {
+    let background = Runtime::new().unwrap();
+    let server = background.block_on(SqsServer::start()).unwrap();
+    let url = background.block_on(server.create_queue("orders", []));
+    let options = QueueOptions {
+        region: Some("us-east-1".to_owned()),
+        access_key_id: Some("test".to_owned()),
+        secret_access_key: Some("test".to_owned()),
+        timeout_ms: Some(300_000),
+        ..QueueOptions::default()
+    };
+    let queue = SqsQueue::for_queue_with(url.unwrap(), options, &HostServices::new()).unwrap();
+
+    // On a paused clock, no batch leaves early because the machine is busy. The blocked thread
+    // keeps that clock from advancing by itself.
+    let mut builder = Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+    let (_running, ended) = mpsc::channel::<()>();
+    runtime.spawn_blocking(move || ended.recv());
+    test(&runtime, queue);
+}
+
+#[test]
+fn a_send_in_a_full_batch_makes_at_most_15_allocations() {
+    const CALLERS: u64 = 40;
+    const SENDS: u64 = 4_000;
+
+    with_queue(|runtime, queue| {
+        let send_all = async |sends| {
+            let left = Arc::new(Semaphore::new(sends as usize));
+            let mut callers = JoinSet::new();
+            for _ in 0..CALLERS {
+                let (queue, left) = (queue.clone(), Arc::clone(&left));
+                callers.spawn(async move {
+                    while left.forget_permits(1) == 1 {
+                        queue.send(Outgoing::bytes(&[b'x'; 256][..])).await.unwrap();
+                    }
+                });
+            }
+            callers.join_all().await;
+        };
+        runtime.block_on(send_all(CALLERS));
+
+        let count = measure(|| runtime.block_on(send_all(SENDS))).count_total;
+        println!("{:.1} allocations per send", count as f64 / SENDS as f64);
+        assert!(count <= 15 * SENDS);
+    });
+}
+
+#[test]
+fn a_waiting_send_takes_at_most_3_kb() {
+    const SENDS: i64 = 10_000;
+
+    with_queue(|runtime, queue| {
+        let mut waiting = Vec::new();
+        let start_all = unconstrained(async {
+            for _ in 0..SENDS {
+                let mut send = Box::pin(queue.send("x".repeat(100)));
+                assert!(poll_immediate(&mut send).await.is_none());
+                waiting.push(send);
+            }
+        });
+
+        let bytes = measure(|| runtime.block_on(start_all)).bytes_current / SENDS;
+        println!("{bytes} bytes per waiting send, including a body of 100");
+        assert!(bytes <= 3_000);
+    });
+}
