@@ -111,6 +111,7 @@ pub use crate::sink::{Guarantees, Receipt, Sink, deliver_contained};
 /// method becomes a function or an extension trait of this module.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::consume::payload::is_sns_envelope;
     pub use crate::departure::BatchLimit;
     pub use crate::dispatch::outbox::delivery_identity;
     pub use crate::error::is_deferral;

@@ -17,7 +17,7 @@ mod lease;
 mod log;
 mod meter;
 mod outage;
-mod payload;
+pub(crate) mod payload;
 mod rate;
 pub(crate) mod receive;
 mod received_batch;

@@ -7,6 +7,9 @@ use serde_json::error::Category;
 use super::delivery::Received;
 use crate::message::{Content, DecodeError};
 
+const SNS_ADVICE: &str =
+    "it is an SNS envelope (enable raw message delivery on the SNS subscription)";
+
 /// The reason why a received message has no readable payload. It never quotes the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -65,15 +68,26 @@ impl Received {
     ///
     /// Fails if there is no payload, or it is not JSON of this type.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
-        let read = serde_json::from_slice(&self.payload()?);
+        let payload = self.payload()?;
+        let read = serde_json::from_slice(&payload);
         self.set_unreadable(read.is_err());
         read.map_err(|error| PayloadError::Json {
             expected: std::any::type_name::<T>(),
-            cause: cause_of(&error),
+            cause: match is_sns_envelope(&payload) {
+                true => format!("{SNS_ADVICE}: {}", cause_of(&error)),
+                false => cause_of(&error),
+            },
             line: error.line(),
             column: error.column(),
         })
     }
+}
+
+/// Whether SNS has wrapped the message, as it does without raw message delivery.
+#[must_use]
+pub fn is_sns_envelope(body: &[u8]) -> bool {
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    json["Type"] == "Notification" && json["TopicArn"].is_string()
 }
 
 /// Returns the id of a body that has the keys with which every message starts.

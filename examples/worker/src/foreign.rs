@@ -1,5 +1,6 @@
 //! Explains why a message cannot be decoded, without quoting any of it.
 
+use dispatch_api::__private::is_sns_envelope;
 use dispatch_api::consume::Received;
 use dispatch_api::message::{DecodeError, DecodeErrorCode};
 use serde_json::Value;
@@ -13,7 +14,7 @@ pub(crate) fn explain(received: &Received, error: DecodeError) -> String {
     let is_hook = json.get("v").is_some() && json.get("source_id").is_some();
     let kind = match error.code {
         _ if is_hook => return format!("cannot decode the message: {error}"),
-        _ if json["Type"] == "Notification" && json["TopicArn"].is_string() => {
+        _ if is_sns_envelope(received.body()) => {
             return "cannot decode the message: it is an SNS envelope, not a hook message; enable \
                     raw message delivery on the SNS subscription"
                 .to_owned();
