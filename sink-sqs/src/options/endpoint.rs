@@ -50,7 +50,7 @@ impl<'a> Location<'a> {
             .env(ENDPOINT_VARIABLE)
             .filter(|_| self.queue.is_none_or(QueueUrl::is_from_arn));
         let (set_by, endpoint) = match (self.endpoint, variable) {
-            (Some(text), _) => ("endpoint", problems.ok_at("endpoint", parse_endpoint(text))),
+            (Some(text), _) => ("endpoint", problems.ok_at("endpoint", self.parse(text))),
             (None, Some(text)) => {
                 let parsed = parse_endpoint(&text)
                     .map_err(|why| format!("invalid {ENDPOINT_VARIABLE}: {why}"));
@@ -76,6 +76,16 @@ impl<'a> Location<'a> {
             region,
             set_by,
         })
+    }
+
+    /// Parses the option `endpoint`. Like the SDK, it accepts the queue's own URL.
+    fn parse(&self, endpoint: &str) -> Result<Url, String> {
+        match self.queue {
+            Some(queue) if queue.as_str() == endpoint.trim().trim_end_matches('/') => {
+                Ok(origin(queue.url()))
+            }
+            _ => parse_endpoint(endpoint),
+        }
     }
 
     /// Takes the region from the option, then from an AWS host name, then from the application or

@@ -110,7 +110,7 @@ impl Site {
             [scheme, "", authority, account, name]
                 if !name.is_empty() && is_served(scheme, authority) =>
             {
-                if account == self.account {
+                if self.is_owner(account) {
                     Ok(name)
                 } else {
                     Err(queue_does_not_exist())
@@ -121,6 +121,11 @@ impl Site {
                 "the queue URL is not one of this endpoint",
             )),
         }
+    }
+
+    /// Returns whether this path segment can precede a queue's name. ElasticMQ uses `queue`.
+    pub(crate) fn is_owner(&self, segment: &str) -> bool {
+        segment == self.account || self.mode == Mode::Development && segment == "queue"
     }
 
     /// Returns whether `host` is a name of Amazon's endpoint in the server's region.

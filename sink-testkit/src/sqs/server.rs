@@ -386,7 +386,7 @@ impl SqsServerBuilder {
     /// - A request may be signed for any region, and an ARN may name any region. All regions share
     ///   the same queues. The ARNs that the server generates have the region of the request.
     /// - A queue URL may have any host. Returned URLs have the host of the request, so they work
-    ///   behind a forwarded port or a service name.
+    ///   behind a forwarded port or a service name. The path may also be `/queue/NAME`.
     /// - A signature may have any date, because the server's clock can fall behind while the
     ///   machine is suspended.
     /// - `CreateQueue` ignores its tags if the queue already exists.

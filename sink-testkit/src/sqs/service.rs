@@ -374,8 +374,12 @@ fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
     }
 
     let path = head.uri.path();
-    let own_path = path.strip_prefix(&format!("/{}/", shared.site.account));
-    let path_queue = own_path.filter(|name| shared.state().queues.contains_key(*name));
+    // An SDK appends a slash to its endpoint, which may be a queue's URL.
+    let path_queue = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", owner, name] | ["", owner, name, ""] if shared.site.is_owner(owner) => Some(name),
+        _ => None,
+    };
+    let path_queue = path_queue.filter(|name| shared.state().queues.contains_key(*name));
     let is_found = path == "/" || path_queue.is_some();
     if !is_found || head.method != Method::POST || head.uri.query().is_some() {
         let mut answer = Answer::new(StatusCode::NOT_FOUND);

@@ -104,6 +104,8 @@ async fn a_request_may_be_posted_to_the_root_or_to_the_queues_own_path_and_nowhe
     for (path, status) in [
         ("/", 200),
         ("/000000000000/q", 200),
+        ("/000000000000/q/", 200),
+        ("/queue/q", 404),
         ("/000000000000/none", 404),
         ("/111111111111/q", 404),
         ("/q", 404),
