@@ -3,8 +3,10 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::rounds::Round;
 use super::state::Reservation;
 use super::{Deliveries, Poller};
 use crate::consume::error::SourceError;
@@ -23,7 +25,8 @@ const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Poller {
     /// Waits up to `wait` for a first message, and then collects more with one-second polls until
-    /// it has `max`, `wait` has elapsed, or a poll is empty or fails. It awaits its last poll.
+    /// it has `max`, `wait` has elapsed, or a poll is empty or fails. It awaits its last polls.
+    /// With a [known request size](Self::with_max_receive), a backlog gets up to 32 polls at once.
     ///
     /// With [group locks](Self::with_group_locks), it returns the first poll's messages.
     ///
@@ -35,14 +38,7 @@ impl Poller {
     /// Returns `Permanent` with code `InvalidArgument` if `max` is 0, and the errors of
     /// [`receive`](Self::receive) if nothing has been collected.
     pub async fn receive_batch(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
-        let Some(max) = NonZeroUsize::new(max) else {
-            let text = "max is 0: expected 1 or more";
-            return Err(SourceError::new(
-                ErrorClass::Permanent,
-                "InvalidArgument",
-                text,
-            ));
-        };
+        let max = nonzero(max)?;
 
         // If this call collected more, a caller that always cancels might never get a message.
         let buffered = self.shared.state().buffer.take(max, &self.shared.changed);
@@ -56,20 +52,46 @@ impl Poller {
             return Ok(Batch::new(collected));
         }
 
+        let mut round = Round::first(self.max_receive).next(&[collected.len()]);
         while let Some(room) = NonZeroUsize::new(max.get() - collected.len())
             && began.elapsed() < wait
         {
-            let reservation = Reservation::new(&self.shared, collected, COLLECTED_RESERVATION);
-            let polled = self.receive_within(room, Some(COLLECTING_WAIT)).await;
-            collected = reservation.claim();
+            let earlier = Reservation::new(&self.shared, collected, COLLECTED_RESERVATION);
+            let limits = round.limits(room).into_iter();
+            let responses = join_all(limits.map(|max| self.reserve_more(max))).await;
 
-            match polled {
-                Ok(more) if !more.is_empty() => collected.extend(more),
-                // If the error lasts, the next call reports it.
-                Ok(_) | Err(_) => break,
+            collected = earlier.claim();
+            let mut counts = Vec::new();
+            for more in responses.into_iter().map(Reservation::claim) {
+                counts.push(more.len());
+                collected.extend(more);
             }
+
+            if counts.contains(&0) {
+                break;
+            }
+            round = round.next(&counts);
         }
         Ok(Batch::new(collected))
+    }
+
+    /// Waits up to `wait` for a poll with messages, and returns up to `max` of them without
+    /// collecting more. It is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// See [`receive_batch`](Self::receive_batch).
+    pub async fn receive_once(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        let deliveries = self.first_messages(nonzero(max)?, wait).await?;
+        Ok(Batch::new(deliveries))
+    }
+
+    /// Reserves a response as it arrives, so that a cancellation during its round loses nothing.
+    async fn reserve_more(&self, max: NonZeroUsize) -> Reservation<'_> {
+        let polled = self.receive_within(max, Some(COLLECTING_WAIT)).await;
+        // If an error lasts, the next call reports it.
+        let deliveries = polled.unwrap_or_default();
+        Reservation::new(&self.shared, deliveries, COLLECTED_RESERVATION)
     }
 
     async fn first_messages(
@@ -92,4 +114,11 @@ impl Poller {
             }
         }
     }
+}
+
+fn nonzero(max: usize) -> Result<NonZeroUsize, SourceError> {
+    NonZeroUsize::new(max).ok_or_else(|| {
+        let text = "max is 0: expected 1 or more";
+        SourceError::new(ErrorClass::Permanent, "InvalidArgument", text)
+    })
 }

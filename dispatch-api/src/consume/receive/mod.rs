@@ -4,6 +4,7 @@ mod buffer;
 mod collect;
 mod detached;
 mod long_polls;
+mod rounds;
 mod state;
 mod tasks;
 #[cfg(test)]
@@ -83,6 +84,8 @@ pub struct Poller {
     releasers: PerRuntime<watch::Receiver<()>>,
     /// See [`Poller::with_runtime`].
     runtime: Option<Handle>,
+    /// See [`Poller::with_max_receive`].
+    max_receive: Option<NonZeroUsize>,
 }
 
 impl Poller {
@@ -106,6 +109,7 @@ impl Poller {
             long_polls: None,
             releasers: PerRuntime::new(),
             runtime: None,
+            max_receive: None,
         }
     }
 
@@ -158,6 +162,14 @@ impl Poller {
     #[must_use]
     pub fn with_group_locks(self, locks_groups: bool) -> Self {
         self.shared.state().buffer.locks_groups = locks_groups;
+        self
+    }
+
+    /// Sets the maximum number of messages that one request can return, which lets
+    /// [`receive_batch`](Self::receive_batch) poll concurrently. Default: `None`, for unknown.
+    #[must_use]
+    pub fn with_max_receive(mut self, max: Option<NonZeroUsize>) -> Self {
+        self.max_receive = max;
         self
     }
 
