@@ -71,6 +71,10 @@ pub(crate) const SET_QUEUE_ATTRIBUTES: Operation = operation(
     "set_queue_attributes",
     "create",
 );
+pub(crate) const CREATE_QUEUE: Operation =
+    operation("AmazonSQS.CreateQueue", "create_queue", "create");
+pub(crate) const PURGE_QUEUE: Operation =
+    operation("AmazonSQS.PurgeQueue", "purge_queue", "settle");
 
 /// Serializes a `SendMessage` request. `members` is the message's JSON object without its braces.
 pub(crate) fn send_message(queue_url: &str, members: &str) -> Vec<u8> {
@@ -122,8 +126,8 @@ pub(crate) struct ReceiveMessage<'a> {
     visibility_timeout: u64,
     message_attribute_names: [&'static str; 1],
     // Send both parameters, because a server may support only the older or the newer one.
-    attribute_names: [&'static str; 5],
-    message_system_attribute_names: [&'static str; 5],
+    attribute_names: [&'static str; 1],
+    message_system_attribute_names: [&'static str; 1],
 }
 
 impl<'a> ReceiveMessage<'a> {
@@ -135,13 +139,6 @@ impl<'a> ReceiveMessage<'a> {
         wait: u64,
         visibility: u64,
     ) -> Self {
-        const SYSTEM: [&str; 5] = [
-            "ApproximateReceiveCount",
-            "MessageGroupId",
-            "MessageDeduplicationId",
-            "SentTimestamp",
-            TRACE_HEADER,
-        ];
         Self {
             queue_url,
             receive_request_attempt_id: attempt_id,
@@ -149,8 +146,8 @@ impl<'a> ReceiveMessage<'a> {
             wait_time_seconds: wait,
             visibility_timeout: visibility,
             message_attribute_names: ["All"],
-            attribute_names: SYSTEM,
-            message_system_attribute_names: SYSTEM,
+            attribute_names: ["All"],
+            message_system_attribute_names: ["All"],
         }
     }
 }
@@ -228,6 +225,20 @@ pub(crate) struct GetQueueAttributes<'a> {
 pub(crate) struct SetQueueAttributes<'a> {
     pub(crate) queue_url: &'a str,
     pub(crate) attributes: BTreeMap<&'static str, &'a str>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CreateQueue<'a> {
+    pub(crate) queue_name: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) attributes: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct PurgeQueue<'a> {
+    pub(crate) queue_url: &'a str,
 }
 
 /// Parses a response body, treating an empty one as `{}`.
@@ -319,17 +330,19 @@ pub(crate) struct ReceivedMessage {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct SystemAttributes {
-    #[serde(deserialize_with = "number")]
-    pub(crate) approximate_receive_count: Option<u64>,
-    /// In milliseconds since the Unix epoch.
-    #[serde(deserialize_with = "number")]
-    pub(crate) sent_timestamp: Option<u64>,
-    #[serde(deserialize_with = "lenient")]
-    pub(crate) message_group_id: Option<String>,
-    #[serde(rename = "AWSTraceHeader", deserialize_with = "lenient")]
-    pub(crate) trace_header: Option<String>,
+#[serde(transparent)]
+pub(crate) struct SystemAttributes(
+    #[serde(deserialize_with = "map")] pub(crate) BTreeMap<String, String>,
+);
+
+impl SystemAttributes {
+    pub(crate) fn text(&self, name: &str) -> Option<String> {
+        self.0.get(name).cloned()
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
+        self.0.get(name)?.parse().ok()
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -342,12 +355,6 @@ pub(crate) struct MessageAttribute {
     /// In base64.
     #[serde(deserialize_with = "lenient")]
     pub(crate) binary_value: Option<String>,
-}
-
-/// Deserializes a number that SQS encodes as a string.
-fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    let text: Option<String> = lenient(deserializer)?;
-    Ok(text.and_then(|text| text.parse().ok()))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -375,13 +382,7 @@ mod tests {
 
     #[test]
     fn a_receive_asks_for_everything_a_delivery_is_made_of_under_both_names() {
-        let names = json!([
-            "ApproximateReceiveCount",
-            "MessageGroupId",
-            "MessageDeduplicationId",
-            "SentTimestamp",
-            "AWSTraceHeader"
-        ]);
+        let names = json!(["All"]);
         assert_eq!(
             written(&ReceiveMessage::new("http://h/0/q", None, 7, 20, 30)),
             json!({
@@ -489,7 +490,11 @@ mod tests {
             let body = json!({"Messages": [{"Attributes": {"ApproximateReceiveCount": count}}]});
             let mut reply: ReceiveReply = parse_reply(body.to_string().as_bytes()).unwrap();
             let system = reply.messages.remove(0).system.unwrap();
-            assert_eq!(system.approximate_receive_count, expected, "{count}");
+            assert_eq!(
+                system.number("ApproximateReceiveCount"),
+                expected,
+                "{count}"
+            );
         }
     }
 }
