@@ -15,7 +15,7 @@ use crate::error_codes::{
     CodeClass, CodeMeaning, UNKNOWN_CODE, classify, is_throttle_status, normalise,
 };
 use crate::http::HttpReply;
-use crate::wire::{FailedEntry, Operation};
+use crate::wire::{CREATE_QUEUE, FailedEntry, Operation};
 
 /// Enough characters for a denial, which names the principal, action, resource and policy.
 const MAX_QUOTE: usize = 500;
@@ -76,6 +76,9 @@ impl ReplyContext<'_> {
         if meaning.code == "InvalidSignature" && is_clock_skew_message(message) {
             // The keys are correct, so a retry may succeed.
             meaning = classify(["RequestExpired"], reply.status);
+        }
+        if meaning.code == "QueueNameExists" && self.is_create() {
+            meaning.class = CodeClass::Config;
         }
         if *first == "MissingAction" {
             meaning.hint = "the endpoint speaks only the Query protocol, but this client needs the \
@@ -154,6 +157,12 @@ impl ReplyContext<'_> {
     fn text(&self, meaning: CodeMeaning, spelling: &str, message: Option<&str>) -> String {
         let mut text = match self.message {
             Some(_) => meaning.hint.to_owned(),
+            None if meaning.code == "AccessDenied" && self.is_create() => {
+                "grant sqs:CreateQueue on the queue".to_owned()
+            }
+            None if meaning.code == "QueueDoesNotExist" && self.is_create() => {
+                "create the dead-letter queue first".to_owned()
+            }
             None if meaning.code == "AccessDenied" => format!(
                 "grant sqs:{} on the queue, or correct its name or URL: a missing queue can also \
                  cause this error",
@@ -182,6 +191,10 @@ impl ReplyContext<'_> {
                 "{text}; the SQS message is withheld because it contains a secret or the payload"
             ),
         }
+    }
+
+    fn is_create(&self) -> bool {
+        self.operation.target == CREATE_QUEUE.target
     }
 
     /// The action, the queue and the role, which tell the operator whose account is affected.
@@ -240,6 +253,9 @@ fn consuming_hint(meaning: &CodeMeaning) -> &'static str {
         "QueueDoesNotExist" => "create the queue, or correct its name or URL",
         "InvalidParameterValue" => "SQS rejected a request parameter",
         "MissingRequiredParameter" => "a required request parameter is missing",
+        "QueueNameExists" => "the queue exists with other attributes: pass the same ones, or none",
+        "QueueDeletedRecently" => "wait 60 seconds after deleting a queue before you create it",
+        "PurgeQueueInProgress" => "SQS allows one purge of a queue in 60 seconds",
         "OverLimit" => "the queue has too many messages in flight",
         "ReceiptHandleIsInvalid" | "MessageNotInflight" => {
             "the visibility timeout has expired, or the receipt handle belongs to another queue"

@@ -165,11 +165,12 @@ use std::sync::Arc;
 use dispatch_api::Sink;
 use dispatch_api::consume::SourcePlugin;
 pub use dispatch_api::consume::{
-    Batch, Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, SourceError,
+    Batch, Consumer, ConsumerReport, ConsumerSettings, Delivery, Lease, PayloadError, Received,
+    SettleError, Settlement, Source, SourceError, SourceExt,
 };
 use dispatch_api::plugin::{Fingerprint, SinkPlugin};
 pub use dispatch_api::plugin::{HostServices, Problems};
-pub use dispatch_api::{Outgoing, Receipt, Sender, SinkError};
+pub use dispatch_api::{ErrorClass, Outgoing, Receipt, Sender, SinkError};
 use serde_json::Value;
 
 #[doc(hidden)]

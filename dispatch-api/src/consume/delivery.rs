@@ -245,6 +245,7 @@ struct Inner {
     id: String,
     body: Bytes,
     attributes: Vec<(String, Bytes)>,
+    system_attributes: Vec<(String, String)>,
     group: Option<String>,
     redelivery_count: Option<u32>,
     is_last_attempt: bool,
@@ -275,6 +276,7 @@ impl Received {
                 id: id.into(),
                 body: body.into(),
                 attributes: Vec::new(),
+                system_attributes: Vec::new(),
                 group: None,
                 redelivery_count: None,
                 is_last_attempt: false,
@@ -294,6 +296,13 @@ impl Received {
     #[must_use]
     pub fn with_attributes(mut self, attributes: Vec<(String, Bytes)>) -> Self {
         self.inner().attributes = attributes;
+        self
+    }
+
+    /// Sets the metadata that the broker itself has added.
+    #[must_use]
+    pub fn with_system_attributes(mut self, attributes: Vec<(String, String)>) -> Self {
+        self.inner().system_attributes = attributes;
         self
     }
 
@@ -352,6 +361,15 @@ impl Received {
         let mut attributes = self.inner.attributes.iter();
         let (_, value) = attributes.find(|(known, _)| known == name)?;
         std::str::from_utf8(value).ok()
+    }
+
+    /// Returns a value that the broker itself has added, by the broker's name for it. On SQS, these
+    /// include `SenderId`, `SequenceNumber` and `DeadLetterQueueSourceArn`.
+    #[must_use]
+    pub fn system_attribute(&self, name: &str) -> Option<&str> {
+        let mut attributes = self.inner.system_attributes.iter();
+        let (_, value) = attributes.find(|(known, _)| known == name)?;
+        Some(value)
     }
 
     /// Returns the message group, which the broker uses for ordering or for fairness.

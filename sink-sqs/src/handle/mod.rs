@@ -2,6 +2,7 @@
 
 mod lookup;
 mod sdk_config;
+mod sibling;
 mod sink;
 
 use dispatch_api::{Outgoing, Receipt, Sender, SinkError};

@@ -69,8 +69,7 @@ impl QueueUrl {
         let ["arn", _, "sqs", region, account, name] = parts[..] else {
             return Err(EXPECTED.to_owned());
         };
-        let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_region(region) || !is_account || !is_queue_name(name) {
+        if !is_region(region) || !is_account(account) || !is_queue_name(name) {
             return Err(EXPECTED.to_owned());
         }
         let endpoint = regional_endpoint(region, EndpointVariant::default())
@@ -93,6 +92,12 @@ impl QueueUrl {
 
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The account, which the URLs of some emulators lack.
+    pub(crate) fn account(&self) -> Option<&str> {
+        let segment = self.url.path().rsplit('/').nth(1)?;
+        is_account(segment).then_some(segment)
     }
 
     /// Whether it is a FIFO queue. SQS reserves the suffix for those.
@@ -191,6 +196,10 @@ pub(crate) fn parse_http_url(text: &str, example: &str) -> Result<Url, String> {
 pub(crate) fn is_region(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+fn is_account(text: &str) -> bool {
+    text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn is_queue_name(name: &str) -> bool {

@@ -226,7 +226,7 @@ impl SqsApi {
 }
 
 #[derive(Debug)]
-pub(super) struct QueueAttributes(BTreeMap<String, String>);
+pub(super) struct QueueAttributes(pub(super) BTreeMap<String, String>);
 
 impl QueueAttributes {
     pub(super) fn arn(&self) -> Result<&str, SourceError> {

@@ -26,8 +26,8 @@ pub(super) struct SettleContext {
     /// Gives every settlement the same jitter, so that those of a failed request also share its
     /// retries.
     pub(super) jitter_seed: u64,
-    /// Runs the polls and extensions, until the subscription and its last delivery are dropped.
-    pub(super) _thread: RuntimeThread,
+    /// Keeps the polls and extensions running while the subscription or a delivery exists.
+    pub(super) _thread: Arc<RuntimeThread>,
 }
 
 impl SettleContext {

@@ -3,6 +3,7 @@
 mod api;
 mod attempt_ids;
 mod delivery;
+mod manage;
 mod options;
 mod pull;
 mod redrive;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, RuntimeThread};
 use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
 
@@ -38,7 +39,8 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// An application's handle on one SQS queue. It does not contact SQS until it is used.
 ///
 /// Use it to [send](Self::send), to [receive a batch](Self::receive) and to read the
-/// [depth](Self::depth). Clones share their connections and requests.
+/// [depth](Self::depth). Clones share their connections and requests. For further queues, use
+/// [`sibling`](Self::sibling).
 ///
 /// It is also a queue source for [`Consumer::run_until`](crate::Consumer::run_until). The consumer
 /// waits for a queue that is missing, and opens the queue again if it is deleted and recreated. The
@@ -147,6 +149,8 @@ pub struct SqsQueue {
     pub(crate) sender: Arc<OnceLock<Sender>>,
     /// Serves [`SqsQueue::receive`]. A consumer opens its own.
     subscription: Arc<Mutex<Option<Opening>>>,
+    /// Runs that subscription, and those of all siblings.
+    pub(crate) thread: Arc<RuntimeThread>,
     retried: Arc<RateLimitedLog>,
 }
 
@@ -207,6 +211,7 @@ impl SqsQueue {
             resolved_url: Arc::default(),
             sender: Arc::default(),
             subscription: Arc::default(),
+            thread: new_thread(),
             retried: Arc::default(),
         })
     }
@@ -267,11 +272,12 @@ impl SqsQueue {
         self.config.visibility_timeout
     }
 
-    /// Returns a clone that keeps neither the sender nor the subscription alive.
+    /// Returns a clone that does not keep the sender, the subscription or the thread alive.
     pub(crate) fn detached(&self) -> Self {
         Self {
             sender: Arc::default(),
             subscription: Arc::default(),
+            thread: new_thread(),
             ..self.clone()
         }
     }
@@ -410,6 +416,11 @@ impl SqsQueue {
     }
 }
 
+/// The thread starts on first use.
+fn new_thread() -> Arc<RuntimeThread> {
+    Arc::new(RuntimeThread::new("source-sqs"))
+}
+
 fn suggest_visibility(denied: &SourceError) -> SourceError {
     let remedy = "to receive without sqs:GetQueueAttributes, set the option visibility_ms";
     let text = format!("{}; {remedy}", denied.text());
@@ -439,7 +450,7 @@ pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSou
 impl Source for SqsQueue {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
         let queue = self.open_queue(plan, self.config.wait).await?;
-        Ok(Arc::new(SqsSubscription::new(queue)?))
+        Ok(Arc::new(SqsSubscription::new(queue, new_thread())?))
     }
 
     fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::SqsQueue;
 use super::subscription::SqsSubscription;
 use crate::options::whole_seconds;
+use crate::wire::MAX_BATCH_ENTRIES;
 
 /// A call makes this many attempts however long they take, as the AWS SDK does.
 const MIN_ATTEMPTS: u32 = 3;
@@ -38,6 +39,13 @@ pub struct Depth {
     pub delayed: u64,
 }
 
+/// How many responses make up a batch.
+#[derive(Clone, Copy)]
+enum Responses {
+    First,
+    Several,
+}
+
 /// Opens the subscription of a handle. Any call can drive it, so it continues after a cancelled or
 /// unpolled one.
 #[derive(Clone)]
@@ -48,12 +56,13 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    fn new(queue: SqsQueue) -> Self {
+    fn new(handle: &SqsQueue) -> Self {
+        let (queue, thread) = (handle.detached(), Arc::clone(&handle.thread));
         let open = async move {
             let wait = queue.config.wait.max(MIN_WAIT);
             let mut opened = queue.open_queue(&SubscriptionPlan::new(), wait).await?;
             opened.settles_in_batches |= queue.options.batch_settlement.is_none();
-            Ok(Arc::new(SqsSubscription::new(opened)?))
+            Ok(Arc::new(SqsSubscription::new(opened, thread)?))
         };
         Self {
             runtime: Handle::current().id(),
@@ -78,9 +87,10 @@ impl SqsQueue {
     ///
     /// The call waits up to `wait`, rounded up to whole seconds, for a first message, and returns an
     /// empty batch if none arrives. It then collects more with one-second polls until it has `max`,
-    /// `wait` has elapsed, or a response is empty. It awaits its last poll, so it can take a second
+    /// `wait` has elapsed, or a response is empty. It awaits its last polls, so it can take a second
     /// longer than `wait`, or more if requests fail. A `wait` of zero makes one short poll,
     /// which can miss messages. `max` may exceed ten, and `wait` the `wait_ms` of one poll.
+    /// A backlog is collected with up to 32 concurrent requests.
     ///
     /// On a FIFO queue, it returns the first response with messages, because their groups are
     /// locked. With a redrive policy that is one message, unless you set
@@ -105,6 +115,29 @@ impl SqsQueue {
     /// if no call follows within a minute, or if the last clone is dropped. The same applies to the
     /// messages of a future that is not polled for 15 seconds.
     pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        self.pull(Responses::Several, max, wait).await
+    }
+
+    /// Returns the first response with messages, like the SDK's `receive_message`: up to `max`
+    /// messages, and at most ten. The batch is empty if none arrives within `wait`.
+    ///
+    /// In every other respect, including cancel safety, it is like [`receive`](Self::receive). A
+    /// `wait` of zero makes a short poll, whatever the queue's `ReceiveMessageWaitTimeSeconds`.
+    ///
+    /// # Errors
+    ///
+    /// See [`receive`](Self::receive).
+    pub async fn receive_once(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        self.pull(Responses::First, max.min(MAX_BATCH_ENTRIES), wait)
+            .await
+    }
+
+    async fn pull(
+        &self,
+        responses: Responses,
+        max: usize,
+        wait: Duration,
+    ) -> Result<Batch, SourceError> {
         if max == 0 {
             let text = "max is 0: expected 1 or more";
             return Err(SourceError::new(
@@ -119,7 +152,10 @@ impl SqsQueue {
             let subscription = self.shared_subscription().await?;
             // A slow opening must not turn a long poll into a short one.
             let left = wait.saturating_sub(began.elapsed()).max(wait.min(MIN_WAIT));
-            let result = subscription.poller.receive_batch(max, left).await;
+            let result = match responses {
+                Responses::First => subscription.poller.receive_once(max, left).await,
+                Responses::Several => subscription.poller.receive_batch(max, left).await,
+            };
 
             // A queue that is created again may have another redrive policy.
             if result.as_ref().is_err_and(|error| self.is_missing(error)) {
@@ -165,9 +201,7 @@ impl SqsQueue {
         let own = {
             let mut current = self.opening();
             current.take_if(|it| !it.is_usable());
-            current
-                .get_or_insert_with(|| Opening::new(self.detached()))
-                .clone()
+            current.get_or_insert_with(|| Opening::new(self)).clone()
         };
         let subscription = own.subscription.clone().await?;
 
@@ -180,7 +214,7 @@ impl SqsQueue {
             .map_or(subscription, Arc::clone))
     }
 
-    async fn retry_within<T, F>(
+    pub(super) async fn retry_within<T, F>(
         &self,
         limit: Duration,
         attempt: impl Fn() -> F,
@@ -216,7 +250,11 @@ impl SqsQueue {
     fn can_retry(&self, error: &SourceError) -> bool {
         // Without a response, this excludes missing and invalid credentials.
         let may_clear = error.status().is_some() || self.is_unavailable(error);
-        let lasts = error.is_lasting() || error.code() == "KmsAccessDenied";
+        let lasts = error.is_lasting()
+            || matches!(
+                error.code(),
+                "KmsAccessDenied" | "PurgeQueueInProgress" | "QueueDeletedRecently"
+            );
         may_clear && error.class().is_retryable() && !lasts
     }
 }

@@ -67,8 +67,7 @@ impl fmt::Debug for MessageReceiver {
 }
 
 impl SqsSubscription {
-    pub(super) fn new(queue: OpenedQueue) -> Result<Self, SourceError> {
-        let thread = RuntimeThread::new("source-sqs");
+    pub(super) fn new(queue: OpenedQueue, thread: Arc<RuntimeThread>) -> Result<Self, SourceError> {
         let runtime = thread.handle()?.clone();
         let calls = QueueCalls {
             api: queue.api.clone(),
@@ -109,7 +108,9 @@ impl SqsSubscription {
         let polled = Arc::clone(&receiver);
         let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
         let (timeout, wait) = (receiver.queue.api.timeout, receiver.queue.wait);
-        let poller = Poller::long_polling(timeout, wait, poll).with_group_locks(is_fifo);
+        let poller = Poller::long_polling(timeout, wait, poll)
+            .with_group_locks(is_fifo)
+            .with_max_receive(NonZeroUsize::new(receiver.max));
         Ok(Self {
             poller: poller.with_runtime(&runtime),
             receiver,
@@ -245,6 +246,7 @@ impl MessageReceiver {
             .is_some_and(|count| limit.is_reached_by(count));
         let received = Received::new(message.id, message.body, timeout.lease.clone())
             .with_attributes(message.attributes)
+            .with_system_attributes(message.system_attributes)
             .with_group(message.group)
             .with_redelivery_count(message.receive_count)
             .with_last_attempt(is_last)
@@ -273,6 +275,7 @@ struct VerifiedMessage {
     group: Option<String>,
     receive_count: Option<u32>,
     sent_timestamp: Option<u64>,
+    system_attributes: Vec<(String, String)>,
 }
 
 impl VerifiedMessage {
@@ -320,21 +323,22 @@ impl VerifiedMessage {
             .into_iter()
             .map(|(name, _, value)| (name, value))
             .collect();
-        if let Some(header) = system.trace_header
+        if let Some(header) = system.text(TRACE_HEADER)
             && attributes.iter().all(|(name, _)| name != TRACE_HEADER)
         {
             attributes.push((TRACE_HEADER.to_owned(), header.into()));
         }
 
-        let count = system.approximate_receive_count;
+        let count = system.number("ApproximateReceiveCount");
         Ok(Self {
             id: message.message_id.unwrap_or_default(),
             receipt_handle,
             body: body.into(),
             attributes,
-            group: system.message_group_id,
+            group: system.text("MessageGroupId"),
             receive_count: count.map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
-            sent_timestamp: system.sent_timestamp,
+            sent_timestamp: system.number("SentTimestamp"),
+            system_attributes: system.0.into_iter().collect(),
         })
     }
 }

@@ -48,8 +48,13 @@ const CASES: &[Case] = &[
     },
     Case {
         id: "a_missing_queue_fails_each_call",
-        rule: "`send`, `receive` and `depth` report a missing queue as a configuration error",
+        rule: "every call but `create` reports a missing queue as a configuration error",
         run: |it| Box::pin(it.a_missing_queue_fails_each_call()),
+    },
+    Case {
+        id: "a_queue_and_its_dead_letter_queue_are_managed",
+        rule: "`create` applies a redrive policy, `attributes` shows it, and `purge` empties a queue",
+        run: |it| Box::pin(it.a_queue_and_its_dead_letter_queue_are_managed()),
     },
 ];
 
@@ -165,8 +170,96 @@ impl Subject {
         let received = self.queue.receive(1, SECOND).await;
         check_eq("receive", &config, &received.err().map(|it| it.class()))?;
 
+        for (call, error) in [
+            (
+                "receive_once",
+                self.queue.receive_once(1, SECOND).await.err(),
+            ),
+            ("attributes", self.queue.attributes().await.err()),
+            ("purge", self.queue.purge().await.err()),
+        ] {
+            check_eq(call, &config, &error.map(|it| it.class()))?;
+        }
+
         let depth = self.queue.depth().await;
         check_eq("depth", &config, &depth.err().map(|it| it.class()))
+    }
+
+    async fn a_queue_and_its_dead_letter_queue_are_managed(&self) -> Checked {
+        let name = self.queue.name().replace("handle-", "handle-dead-");
+        let dead = Self {
+            queue: self.queue.sibling(name).map_err(failed("sibling"))?,
+            queues: Arc::clone(&self.queues),
+        };
+        dead.create(&[]).await?;
+        dead.create(&[]).await?;
+
+        let arn = dead.attribute("QueueArn").await?;
+        let policy = json!({ "deadLetterTargetArn": arn, "maxReceiveCount": 1 }).to_string();
+        self.create(&[("RedrivePolicy", &policy)]).await?;
+        let shown = self.attribute("RedrivePolicy").await?;
+        check(shown.contains(&arn), "the policy", policy, shown)?;
+
+        let letters = self.fail_a_message_into(&dead).await?;
+        let letter = &letters.messages()[0];
+        let first_receive = letter.system_attribute("ApproximateFirstReceiveTimestamp");
+        check_eq("a system attribute", &true, &first_receive.is_some())?;
+        // Not every emulator records the source.
+        if !matches!(self.queues.service.kind, Kind::Emulator(_)) {
+            let source = letter.system_attribute("DeadLetterQueueSourceArn");
+            let expected = self.attribute("QueueArn").await?;
+            check_eq("the source", &Some(&*expected), &source)?;
+        }
+        letters.ack().await.map_err(failed("ack"))?;
+
+        tokio::try_join!(self.fill_and_purge(), dead.fill_and_purge()).map(drop)
+    }
+
+    async fn create(&self, attributes: &[(&str, &str)]) -> Checked {
+        let creating = self.queue.create(attributes.iter().copied());
+        let tracked = self.queues.track(self.queue.name(), creating).await;
+        let created = tracked.map_err(|error| Failure::of_kit("create", error.to_string()))?;
+        created.map(drop).map_err(failed("create"))
+    }
+
+    async fn attribute(&self, name: &'static str) -> Checked<String> {
+        let attributes = self.queue.attributes().await;
+        let value = attributes.map_err(failed("attributes"))?.remove(name);
+        value.ok_or_else(|| Failure::new(name, "a value", "none"))
+    }
+
+    async fn fail_a_message_into(&self, dead: &Self) -> Checked<Batch> {
+        let sent = self.queue.send(self.message(0)).await;
+        sent.map_err(failed("send"))?;
+
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            // SQS moves the message during a later receive.
+            let batch = self.queue.receive_once(1, SECOND).await;
+            let retry = batch.map_err(failed("receive_once"))?.retry_after(SECOND);
+            retry.await.map_err(failed("retry_after"))?;
+
+            let letters = dead.receive().await?;
+            if !letters.is_empty() {
+                return Ok(letters);
+            }
+            check(Instant::now() < deadline, "redrive", "a message", "none")?;
+        }
+    }
+
+    async fn fill_and_purge(&self) -> Checked {
+        let sent = self.queue.send(self.message(1)).await;
+        sent.map_err(failed("send"))?;
+        self.wait_for_depth("a message", async |depth| Ok(depth.visible > 0))
+            .await?;
+
+        self.queue.purge().await.map_err(failed("purge"))?;
+        if self.queues.service.kind == Kind::Aws {
+            // A purge can take this long, in addition to the lag of the counts.
+            sleep(60 * SECOND).await;
+        }
+        self.wait_for_depth("no messages", async |depth| Ok(depth.visible == 0))
+            .await
     }
 
     fn message(&self, number: usize) -> Outgoing {

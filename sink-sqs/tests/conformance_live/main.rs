@@ -28,7 +28,7 @@ use crate::adapter::Live;
 use crate::queues::Queues;
 use crate::service::{Kind, LOCAL_KEY, LOCAL_SECRET, Service, variable};
 
-const MIN_CASES: usize = 237;
+const MIN_CASES: usize = 239;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

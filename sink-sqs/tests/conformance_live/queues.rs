@@ -47,23 +47,36 @@ impl Queues {
 
     /// Creates a queue and returns its URL.
     pub(crate) async fn create(&self, client: &Client, name: &str) -> Result<String, FixtureError> {
-        let is_closed = self.is_closed.read().await;
-        if *is_closed {
-            return Err(FixtureError::new("the run was interrupted"));
-        }
-        // Recorded first: the queue can exist even if the response is lost.
-        self.names.lock().await.insert(name.to_owned());
         let mut request = json!({ "QueueName": name, "Attributes": {} });
         if name.ends_with(".fifo") {
             request["Attributes"]["FifoQueue"] = "true".into();
         }
-        let created = client.call("CreateQueue", request).await?;
+
+        let creating = client.call("CreateQueue", request);
+        let created = self.track(name, creating).await??;
+        let url = created["QueueUrl"].as_str().map(str::to_owned);
+        url.ok_or_else(|| FixtureError::new("CreateQueue returned no URL"))
+    }
+
+    /// Awaits the creation of a queue, and includes that queue in the cleanup.
+    pub(crate) async fn track<T>(
+        &self,
+        name: &str,
+        creating: impl Future<Output = T>,
+    ) -> Result<T, FixtureError> {
+        let is_closed = self.is_closed.read().await;
+        if *is_closed {
+            return Err(FixtureError::new("the run was interrupted"));
+        }
+
+        // Recorded first: the queue can exist even if the response is lost.
+        self.names.lock().await.insert(name.to_owned());
+        let created = creating.await;
         if self.service.kind == Kind::Aws {
             // AWS requires this delay before a new queue is used.
             sleep(Duration::from_secs(1)).await;
         }
-        let url = created["QueueUrl"].as_str().map(str::to_owned);
-        url.ok_or_else(|| FixtureError::new("CreateQueue returned no URL"))
+        Ok(created)
     }
 
     /// Deletes the queues of this run, and no others.

@@ -6,7 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
-use sink_sqs::{Batch, HostServices, Outgoing, QueueOptions, Settlement, SqsQueue};
+use sink_sqs::{
+    Batch, HostServices, Lease, Outgoing, QueueOptions, Received, Sender, Settlement, SqsQueue,
+};
 use sink_testkit::conformance::Observer;
 use sink_testkit::doubles::MemoryQueue;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Hold, Operation, SqsServer};
@@ -17,7 +19,7 @@ use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, make, options};
 use crate::wait::HANG_TIMEOUT;
 
-fn by_name(server: &SqsServer, name: &str) -> SqsQueue {
+pub(crate) fn by_name(server: &SqsServer, name: &str) -> SqsQueue {
     let options = QueueOptions {
         endpoint: Some(server.endpoint()),
         wait_ms: None,
@@ -51,7 +53,7 @@ fn waits(server: &SqsServer) -> Vec<u64> {
         .collect()
 }
 
-fn failure(code: ErrorCode) -> Fault {
+pub(crate) fn failure(code: ErrorCode) -> Fault {
     Fault::answer(Answer::error(code))
 }
 
@@ -282,7 +284,7 @@ async fn an_error_is_retried_before_the_first_message_and_ends_the_batch_after_i
 
     sqs.server
         .fault(Operation::ReceiveMessage, Fault::reset().after(1));
-    assert_eq!(queue.receive(25, 600 * SECOND).await.unwrap().len(), 10);
+    assert_eq!(queue.receive(20, 600 * SECOND).await.unwrap().len(), 10);
 
     sqs.server.fault(Operation::ReceiveMessage, Fault::reset());
     let batch = tokio::spawn(async move { queue.receive(15, 600 * SECOND).await });
@@ -303,6 +305,69 @@ async fn the_next_call_returns_what_a_cancelled_one_has_collected() {
     let batch = queue.clone().receive(100, 5 * SECOND).now_or_never();
     assert_eq!(batch.unwrap().unwrap().len(), 15);
     assert!(sqs.stored().iter().all(|it| it.receive_count == 1));
+}
+
+#[tokio::test]
+async fn a_round_keeps_its_responses_if_one_poll_fails_or_the_call_is_cancelled() {
+    count_only_idle_time();
+    for fault in [Fault::reset(), Fault::delay_before_storing(SECOND)] {
+        let sqs = Consuming::standard().await;
+        let queue = by_name(&sqs.server, "hooks");
+        fill(&queue, 80).await;
+
+        // The fifth poll belongs to the round of four.
+        sqs.server.fault(Operation::ReceiveMessage, fault.after(4));
+        let batch = match timeout(SECOND / 2, queue.receive(80, 5 * SECOND)).await {
+            Ok(batch) => batch,
+            Err(_) => queue.receive(80, 5 * SECOND).await,
+        };
+        assert_eq!(batch.unwrap().len(), 60);
+        assert_eq!(queue.receive(20, 5 * SECOND).await.unwrap().len(), 20);
+        assert!(sqs.stored().iter().all(|it| it.receive_count == 1));
+    }
+}
+
+#[tokio::test]
+async fn receive_once_returns_the_first_response() {
+    let sqs = Consuming::standard().await;
+    let (queue, memory) = (by_name(&sqs.server, "hooks"), MemoryQueue::new());
+    fill(&queue, 15).await;
+    for _ in 0..15 {
+        memory.send(Outgoing::text("x")).await.unwrap();
+    }
+
+    for (max, expected) in [(0, None), (3, Some(3)), (500, Some(10)), (10, Some(2))] {
+        for batch in [
+            queue.receive_once(max, 600 * SECOND).await,
+            memory.receive_once(max, 600 * SECOND).await,
+        ] {
+            assert_eq!(batch.ok().map(|it| it.len()), expected);
+        }
+    }
+    assert_eq!(waits(&sqs.server), [20, 20, 20]);
+}
+
+#[tokio::test]
+async fn a_memory_queue_omits_standard_attributes_that_do_not_fit() {
+    let sender = Sender::new(MemoryQueue::new());
+    for (bytes, fits) in [(1 << 20, true), ((1 << 20) + 1, false)] {
+        let sent = sender.send(Outgoing::text("x".repeat(bytes))).await;
+        assert_eq!(sent.is_ok(), fits);
+    }
+}
+
+#[test]
+fn a_failed_read_names_an_sns_envelope_without_quoting_it() {
+    for (body, is_envelope) in [
+        (r#"{"Type":"Notification","TopicArn":"canary"}"#, true),
+        (r#"{"Type":"Notification"}"#, false),
+        ("canary", false),
+    ] {
+        let received = Received::new("m", body, Lease::unlimited());
+        let text = received.json::<u32>().unwrap_err().to_string();
+        assert_eq!(text.contains("raw message delivery"), is_envelope);
+        assert!(!text.contains("canary"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

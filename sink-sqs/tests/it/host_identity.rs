@@ -216,3 +216,41 @@ async fn a_denial_is_final_only_if_a_revocation_cannot_explain_it() {
         }
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn fifty_siblings_share_credentials_connections_and_a_thread() {
+    // The threads belong to the process.
+    if std::env::var_os("SIBLINGS_CHILD").is_none() {
+        let test = "host_identity::fifty_siblings_share_credentials_connections_and_a_thread";
+        return crate::bench::run_again(test, &[("SIBLINGS_CHILD", "1")]);
+    }
+    let threads = || {
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let names = tasks.flat_map(|task| std::fs::read_to_string(task.path().join("comm")));
+        names.filter(|name| name.trim() == "source-sqs").count()
+    };
+
+    let app = App::new(session).await;
+    let first = SqsQueue::from_options(&json!({"queue": app.url}), &app.services).unwrap();
+    let siblings = Vec::from_iter((0..50).map(|it| first.sibling(format!("q{it}")).unwrap()));
+    drop(first);
+    for queue in &siblings {
+        queue.create([]).await.unwrap();
+        queue.send(sink_sqs::Outgoing::text("x")).await.unwrap();
+        let batch = queue.receive_once(1, 20 * SECOND).await.unwrap();
+        batch.ack().await.unwrap();
+    }
+    assert_eq!((app.calls.load(SeqCst), threads()), (1, 1));
+    assert!(app.server.requests().iter().all(|it| it.connection < 10));
+
+    drop(siblings);
+    let ended = async {
+        while threads() > 0 {
+            tokio::time::sleep(SECOND / 100).await;
+        }
+    };
+    tokio::time::timeout(crate::wait::HANG_TIMEOUT, ended)
+        .await
+        .unwrap();
+}

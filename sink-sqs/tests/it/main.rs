@@ -27,6 +27,7 @@ mod environment;
 mod fan_out;
 mod handle;
 mod host_identity;
+mod managing;
 mod plain;
 mod public_api;
 mod queue_options;

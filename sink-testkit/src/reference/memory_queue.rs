@@ -7,15 +7,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::consume::{
-    Batch, Lease, Received, Source, SourceError, Subscription, SubscriptionPlan,
+    Batch, Lease, Poller, Received, Source, SourceError, Subscription, SubscriptionPlan,
 };
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, Ordering, SinkCore};
 use dispatch_api::{DeliveryContext, Envelope, Outgoing, Receipt, Sender, Sink, SinkError};
 use tokio::time::{Instant, sleep};
 
-use super::broker::{Alphabet, Broker, DEDUP_WINDOW, MAX_ATTRIBUTES, QueueKind};
+use super::broker::{Alphabet, Broker, DEDUP_WINDOW, MAX_ATTRIBUTES, MAX_ENTRIES, QueueKind};
 use super::source::{ReferenceSource, ReferenceSubscription, SourceSettings};
+use super::wire::size_of;
 use crate::conformance::StoredMessage;
 
 const QUEUE: &str = "memory";
@@ -123,11 +124,25 @@ impl MemoryQueue {
     ///
     /// Fails if `max` is 0.
     pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        self.poller().receive_batch(max, wait).await
+    }
+
+    /// Returns up to `max` messages, and at most ten, as soon as there are any, as
+    /// `SqsQueue::receive_once` does. It is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `max` is 0.
+    pub async fn receive_once(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
+        self.poller().receive_once(max.min(MAX_ENTRIES), wait).await
+    }
+
+    fn poller(&self) -> &Poller {
         let subscription = self.subscription.get_or_init(|| {
             let opened = self.source().subscribe(&SubscriptionPlan::new());
             opened.expect("the queue exists, and an empty plan is valid")
         });
-        subscription.poller.receive_batch(max, wait).await
+        &subscription.poller
     }
 
     /// Returns the messages that are neither deleted nor dead-lettered, oldest first.
@@ -208,8 +223,15 @@ impl MemoryQueue {
         for (name, value) in standard.filter(|(_, value)| !value.is_empty()).take(room) {
             stored = stored.with_attribute(name, value.into_owned());
         }
+        let mut optional = stored.attributes.len();
         for (name, value) in ctx.attributes() {
             stored = stored.with_attribute(name, Bytes::from(value.clone()));
+        }
+
+        // As in a raw SQS sink, the standard attributes give way to the caller's data.
+        while optional > 0 && size_of(&stored) > MAX_MESSAGE_BYTES {
+            optional -= 1;
+            stored.attributes.remove(optional);
         }
 
         stored.key = self.ordering_key(envelope, ctx);

@@ -49,6 +49,13 @@ pub(super) fn situation(seed: u64) -> Situation {
         trade_off: None,
     };
 
+    // A new draw comes last, so that each seed keeps its other fields.
+    if let Role::Consume(consumers) = &mut row.role
+        && consumers.api == Api::Receive
+    {
+        consumers.api = draw.one_of([Api::Receive, Api::ReceiveOnce]);
+    }
+
     row.messages = row.messages.min(MAX_TOTAL_BYTES / row.body_bytes);
     row.messages = row.messages.min(100 * row.concurrency);
     if let Arrival::Trickle { interval } = row.arrival {

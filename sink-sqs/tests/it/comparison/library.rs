@@ -86,7 +86,10 @@ async fn run_consumer(worker: Worker, queue: SqsQueue, stop_at: Instant) {
 
 async fn consume_batch(worker: &Worker, queue: &SqsQueue) -> Result<(), SourceError> {
     let max = worker.world.row.concurrency as usize;
-    let batch = queue.receive(max, BATCH_WAIT).await?;
+    let batch = match worker.settings.api {
+        Api::ReceiveOnce => queue.receive_once(max, BATCH_WAIT).await?,
+        _ => queue.receive(max, BATCH_WAIT).await?,
+    };
     assert!(batch.len() <= max);
 
     let attempts = Vec::from_iter(batch.messages().iter().map(attempt));

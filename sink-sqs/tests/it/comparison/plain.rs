@@ -74,6 +74,10 @@ async fn consume_batch(worker: &Worker, client: &Client<'_>) -> Result<(), Error
     let messages = match worker.settings.api {
         Api::Consumer => receive(worker, client, MAX_BATCH, seconds(20)).await?,
         Api::Receive => collect(worker, client).await?,
+        Api::ReceiveOnce => {
+            let max = worker.world.row.concurrency as usize;
+            receive(worker, client, max, BATCH_WAIT).await?
+        }
     };
     let attempts = Vec::from_iter(messages.iter().map(|it| it.attempt));
     let settlements = worker.handle_batch(&attempts).await;

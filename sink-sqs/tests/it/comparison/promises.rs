@@ -2,7 +2,7 @@
 
 use super::run::{Program, run};
 use super::situation::{
-    Api, Arrival, Consumers, Cut, Ending, Failure, Point, Requests, Role, Situation, millis,
+    Api, Arrival, Consumers, Cut, Ending, Failure, Point, Requests, Role, Situation, Sqs, millis,
     seconds,
 };
 use super::table::{CONSUME, CONSUME_FIFO, ONE_CONSUMER, SEND};
@@ -74,6 +74,56 @@ fn a_fifo_trickle_costs_one_receive_and_one_delete_per_message() {
     }
 }
 
+/// A loop around `receive(500, …)`. A commit lasts as long as its slowest handler, which is 50 ms.
+const BULK_LOADER: Situation = Situation {
+    role: Role::Consume(Consumers {
+        api: Api::Receive,
+        handler_time: millis(33),
+        ..ONE_CONSUMER
+    }),
+    concurrency: 500,
+    ..CONSUME
+};
+
+#[test]
+fn collecting_a_backlog_is_three_times_as_fast_as_polling_in_turn() {
+    for sqs in [Sqs::Healthy, Sqs::ShortResponses { min: 5, max: 10 }] {
+        let row = Situation {
+            messages: sized(1_000, 5_000),
+            sqs,
+            ..BULK_LOADER
+        };
+        let (library, plain) = (run(row, Program::Library, 1), run(row, Program::Plain, 1));
+
+        let rate = plain.longest_wait.div_duration_f64(library.longest_wait);
+        let requests = library.requests as f64 / plain.requests as f64;
+        println!("{sqs:?}: {rate:.2} × the rate, {requests:.2} × the requests");
+        assert!(library.is_complete() && rate >= 3.0 && requests <= 1.25);
+    }
+}
+
+#[test]
+fn collecting_a_trickle_costs_no_more_requests_than_polling_in_turn() {
+    for (interval, messages) in [(700, 20), (200, 60), (30, 200), (5, 400)] {
+        let row = Situation {
+            messages,
+            arrival: Arrival::Trickle {
+                interval: millis(interval),
+            },
+            ..BULK_LOADER
+        };
+        let (library, plain) = (run(row, Program::Library, 1), run(row, Program::Plain, 1));
+
+        // Only the library reads the queue's attributes.
+        let requests = library.requests - 1;
+        println!(
+            "every {interval} ms: {requests}/{} requests",
+            plain.requests
+        );
+        assert!(library.is_complete() && requests <= plain.requests);
+    }
+}
+
 #[test]
 fn good_messages_flow_beside_and_behind_ten_bad_ones_in_fifo_batches() {
     let row = Situation {
@@ -114,7 +164,12 @@ fn each_program_survives_one_failure_at_any_of_its_requests() {
             ..ONE_CONSUMER
         })
     };
-    for role in [SEND.role, consume(Api::Consumer), consume(Api::Receive)] {
+    for role in [
+        SEND.role,
+        consume(Api::Consumer),
+        consume(Api::Receive),
+        consume(Api::ReceiveOnce),
+    ] {
         for fifo_groups in [None, Some(2)] {
             let healthy = Situation {
                 role,

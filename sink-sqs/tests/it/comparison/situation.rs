@@ -195,6 +195,8 @@ pub(super) enum Api {
     Consumer,
     /// A loop around `SqsQueue::receive`.
     Receive,
+    /// A loop around `SqsQueue::receive_once`.
+    ReceiveOnce,
 }
 
 /// Which calls of the handler fail.

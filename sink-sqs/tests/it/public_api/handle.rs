@@ -9,7 +9,7 @@ use sink_testkit::sqs::SqsServer;
 
 use super::count;
 use super::runtimes::cancelled;
-use super::steps::{BatchEnd, Pull};
+use super::steps::{BatchEnd, Call, Pull};
 use crate::consuming::{SECOND, make, options};
 
 const GROUPS: usize = 3;
@@ -46,13 +46,13 @@ impl<'a> Handle<'a> {
         // No poll is left open, because the calls ask only for messages that exist.
         let max = pull.max.min(self.attempts.len());
         let mut batches = Vec::new();
-        match cancelled(pull.polls, self.queue.receive(max, SECOND)).await {
-            Some(batch) => batches.push(batch.unwrap()),
+        match cancelled(pull.polls, self.receive(pull.first, max)).await {
+            Some(batch) => batches.push(batch),
             None => count("checked: cancelled batch"),
         }
         let mut held = batches.iter().map(Batch::len).sum::<usize>();
         while held < if self.queue.is_fifo() { 1 } else { max } {
-            let batch = self.queue.receive(max - held, SECOND).await.unwrap();
+            let batch = self.receive(pull.later, max - held).await;
             held += batch.len();
             batches.push(batch);
         }
@@ -73,6 +73,17 @@ impl<'a> Handle<'a> {
             self.queue.depth().await.unwrap().visible,
             self.attempts.len() as u64
         );
+    }
+
+    async fn receive(&self, call: Call, max: usize) -> Batch {
+        let (batch, limit) = match call {
+            Call::Receive => (self.queue.receive(max, SECOND).await, max),
+            Call::ReceiveOnce => (self.queue.receive_once(max, SECOND).await, max.min(10)),
+        };
+
+        let batch = batch.unwrap();
+        assert!(batch.len() <= limit, "{call:?} returned too many messages");
+        batch
     }
 
     async fn send(&mut self, messages: usize) {

@@ -14,8 +14,8 @@
 //!    acknowledged messages. Only a stop costs a message an attempt without a handler, and only one.
 //! 7. A `Sender` succeeds in spite of faults. Its message has its attribute and its sink's format,
 //!    and is stored at most once in each FIFO queue.
-//! 8. Cancelling, dropping or partly settling a batch of `SqsQueue::receive` deletes exactly the
-//!    acknowledged messages, wastes no attempt, and keeps each FIFO group's order.
+//! 8. Cancelling, dropping or partly settling a batch of `receive` or `receive_once` deletes
+//!    exactly the acknowledged messages, wastes no attempt, and keeps each FIFO group's order.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.

@@ -86,6 +86,15 @@ pub(super) struct Pull {
     /// The first receive is dropped after this many polls.
     pub(super) polls: Option<usize>,
     pub(super) end: BatchEnd,
+    pub(super) first: Call,
+    /// Receives what the first call has left.
+    pub(super) later: Call,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Call {
+    Receive,
+    ReceiveOnce,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -212,13 +221,16 @@ pub(super) fn draw(seed: u64) -> Vec<Step> {
 fn pull(rng: &mut Rng) -> Pull {
     use BatchEnd::{Ack, Forget, Retry, Settle, TakeApart};
     let acks = rng.usize(1..5);
+    let calls = [Call::Receive, Call::Receive, Call::ReceiveOnce];
     Pull {
-        messages: rng.usize(1..25),
-        max: rng.usize(1..40),
+        messages: rng.usize(1..45),
+        max: rng.usize(1..80),
         polls: rng.bool().then(|| rng.usize(..6)),
         end: rng
             .choice([Ack, Retry, Settle(acks), TakeApart(acks), Forget])
             .unwrap(),
+        first: rng.choice(calls).unwrap(),
+        later: rng.choice(calls).unwrap(),
     }
 }
 

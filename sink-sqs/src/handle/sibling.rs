@@ -1,0 +1,47 @@
+//! Derives the handle of another queue from an existing one.
+
+use std::sync::Arc;
+
+use dispatch_api::plugin::Problems;
+
+use crate::options::queue_url::QueueRef;
+use crate::receive::SqsQueue;
+
+impl SqsQueue {
+    /// Creates a handle for another queue from its name, ARN or URL, without network access.
+    ///
+    /// It has this handle's options, except for [`fifo_batches`](Self::fifo_batches). Siblings
+    /// share their credentials, their connections, and the thread behind
+    /// [`receive`](Self::receive). Each has its own [sender](Self::sender).
+    ///
+    /// A name means a queue in this handle's account. Requests go to this handle's endpoint, or to
+    /// the host of a URL if no endpoint was set.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `queue` is invalid or in another region.
+    pub fn sibling(&self, queue: impl AsRef<str>) -> Result<Self, Problems> {
+        let (queue, connection) = (queue.as_ref().trim(), &self.config.connection);
+        let mut options = (*self.options).clone();
+        options.region = Some(connection.region.clone());
+        options.queue = Some(match QueueRef::parse(queue) {
+            Ok(QueueRef::Name(name)) => format!("{}{name}", self.name_prefix()),
+            _ => queue.to_owned(),
+        });
+
+        // The option may be this queue's own URL, and an emulator's ARN must not lead to AWS.
+        if options.endpoint.is_some() || queue.starts_with("arn:") {
+            options.endpoint = Some(connection.endpoint().to_owned());
+        }
+
+        let mut sibling = Self::new(options, &self.services)?;
+        sibling.thread = Arc::clone(&self.thread);
+        Ok(sibling)
+    }
+
+    /// Returns what precedes the name in this handle's URL or ARN.
+    fn name_prefix(&self) -> &str {
+        let queue = self.options.queue.as_deref().unwrap_or_default();
+        queue.rsplit_once(self.name()).map_or("", |(it, _)| it)
+    }
+}
