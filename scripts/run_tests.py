@@ -71,13 +71,12 @@ def parse_programs(cargo_messages: bytes) -> list[Program]:
     for artifact in map(json.loads, cargo_messages.splitlines()):
         if artifact.get("executable") and artifact["profile"]["test"]:
             folder = Path(artifact["manifest_path"]).parent
-            programs.append(
-                Program(
-                    f"{folder.name}/{artifact['target']['name']}",
-                    folder,
-                    [artifact["executable"]],
-                )
-            )
+            target = artifact["target"]
+            name = f"{folder.name}/{target['name']}"
+            if target["kind"] == ["test"] and target["name"] == folder.name:
+                # The package's unit tests already have that name.
+                name += "-it"
+            programs.append(Program(name, folder, [artifact["executable"]]))
     return sorted(programs, key=lambda program: program.name)
 
 
