@@ -45,6 +45,7 @@ pub(crate) struct SentMessage<'a> {
     pub(crate) backoff: Duration,
     /// The message as encoded in the request. No error may quote it.
     pub(crate) json: &'a str,
+    pub(crate) is_plain: bool,
 }
 
 impl ReplyContext<'_> {
@@ -155,7 +156,7 @@ impl ReplyContext<'_> {
 
     /// The hint for the operator, followed by the message from SQS.
     fn text(&self, meaning: CodeMeaning, spelling: &str, message: Option<&str>) -> String {
-        let mut text = match self.message {
+        let mut text = match self.message.filter(|it| !it.is_plain) {
             Some(_) => meaning.hint.to_owned(),
             None if meaning.code == "AccessDenied" && self.is_create() => {
                 "grant sqs:CreateQueue on the queue".to_owned()
@@ -168,7 +169,7 @@ impl ReplyContext<'_> {
                  cause this error",
                 self.operation.iam_action()
             ),
-            None => consuming_hint(&meaning).to_owned(),
+            None => handle_hint(&meaning).to_owned(),
         };
 
         match meaning.code {
@@ -247,12 +248,17 @@ fn concerns_resource(code: &str) -> bool {
     ) || code.starts_with("Kms")
 }
 
-/// The hint for a consumer, which for some codes differs from a sender's.
-fn consuming_hint(meaning: &CodeMeaning) -> &'static str {
+/// The hint for a consumer or a queue handle, which lack the options of a sink.
+fn handle_hint(meaning: &CodeMeaning) -> &'static str {
     match meaning.code {
         "QueueDoesNotExist" => "create the queue, or correct its name or URL",
         "InvalidParameterValue" => "SQS rejected a request parameter",
         "MissingRequiredParameter" => "a required request parameter is missing",
+        "InvalidAddress" => {
+            "the queue belongs to another region or host: compare its URL, region and endpoint"
+        }
+        "InvalidSecurity" => "SQS requires https: correct endpoint or the queue's URL",
+        "RequestEntityTooLarge" => "a proxy in front of the queue rejects requests of this size",
         "QueueNameExists" => "the queue exists with other attributes: pass the same ones, or none",
         "QueueDeletedRecently" => "wait 60 seconds after deleting a queue before you create it",
         "PurgeQueueInProgress" => "SQS allows one purge of a queue in 60 seconds",

@@ -14,8 +14,9 @@ impl SqsQueue {
     /// share their credentials, their connections, and the thread behind
     /// [`receive`](Self::receive). Each has its own [sender](Self::sender).
     ///
-    /// A name means a queue in this handle's account. Requests go to this handle's endpoint, or to
-    /// the host of a URL if no endpoint was set.
+    /// A name means a queue in this handle's account. Requests go to this handle's endpoint. As in
+    /// [`for_queue`](Self::for_queue), a URL's host applies instead, unless the option `endpoint`
+    /// is set.
     ///
     /// # Errors
     ///

@@ -36,15 +36,20 @@ impl SqsQueue {
     ///
     /// Fails at once if an attribute is invalid, access is denied, the queue exists with other
     /// attributes (`QueueNameExists`), or it was deleted in the last minute
-    /// (`QueueDeletedRecently`). Other transient errors get three attempts.
+    /// (`QueueDeletedRecently`). Transient errors get three attempts.
     ///
     /// SQS creates a queue in the account of the credentials. If this handle names another account,
     /// the call fails with `QueueMismatch`, and the new queue remains.
-    pub async fn create<'a>(
-        &self,
-        attributes: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<String, SourceError> {
-        let request = self.create_request(attributes.into_iter().collect())?;
+    pub fn create<'q, 'a, A: IntoIterator<Item = (&'a str, &'a str)>>(
+        &'q self,
+        attributes: A,
+    ) -> impl Future<Output = Result<String, SourceError>> + Send + use<'q, 'a, A> {
+        // The future must not hold the iterator, which may not be `Send`.
+        self.create_with(attributes.into_iter().collect())
+    }
+
+    async fn create_with(&self, attributes: BTreeMap<&str, &str>) -> Result<String, SourceError> {
+        let request = self.create_request(attributes)?;
         let api = self.api();
         let attempt = || async {
             let call = api.call(CREATE_QUEUE, self.name(), &request, api.deadline());

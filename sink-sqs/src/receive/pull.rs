@@ -90,7 +90,7 @@ impl SqsQueue {
     /// `wait` has elapsed, or a response is empty. It awaits its last polls, so it can take a second
     /// longer than `wait`, or more if requests fail. A `wait` of zero makes one short poll,
     /// which can miss messages. `max` may exceed ten, and `wait` the `wait_ms` of one poll.
-    /// A backlog is collected with up to 32 concurrent requests.
+    /// A backlog is collected with concurrent requests, in no particular order.
     ///
     /// On a FIFO queue, it returns the first response with messages, because their groups are
     /// locked. With a redrive policy that is one message, unless you set

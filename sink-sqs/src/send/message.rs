@@ -25,6 +25,9 @@ use crate::wire::digest::{self, Md5Hex};
 /// The longest delay that SQS allows.
 const MAX_DELAY: Duration = Duration::from_secs(900);
 
+/// The largest message that SQS allows.
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
+
 /// The remedy for a plain message that is too large. `SqsQueue` has no option that would help.
 pub(super) const SEND_LESS: &str = "split the payload, or store it elsewhere and send a reference";
 
@@ -346,6 +349,7 @@ fn delay_seconds(delay: Duration) -> Result<u64, SinkError> {
 fn too_large(config: &SinkConfig, size: usize) -> SinkError {
     let max = config.max_message_bytes;
     let remedy = match config.is_plain {
+        true if max < MAX_MESSAGE_BYTES => "raise max_message_bytes if the queue allows it",
         true => SEND_LESS,
         false => {
             "raise max_message_bytes if the queue allows it, or use a claim check (not with the \

@@ -124,6 +124,7 @@ fn sending<'a>(
         message: Some(SentMessage {
             backoff: throttle_after(message.attempt, draw),
             json: &message.members,
+            is_plain: message.is_plain,
         }),
         ..*context
     }

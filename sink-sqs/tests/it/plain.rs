@@ -215,9 +215,10 @@ async fn a_delay_of_zero_reaches_a_standard_queue_and_is_omitted_for_a_fifo_queu
 #[tokio::test]
 async fn an_error_recommends_no_option_that_a_queue_handle_lacks() {
     let bench = Bench::fifo().await;
-    let sender = Sender::new(plain(&bench.server, FIFO_QUEUE));
+    let sender = Sender::new(plain(&bench.server, "missing.fifo"));
 
     for (message, advice) in [
+        (Outgoing::from("x"), "correct its name or URL"),
         (
             Outgoing::from("x".repeat(1_100_000)),
             "1048576: split the payload",

@@ -26,7 +26,7 @@ const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Poller {
     /// Waits up to `wait` for a first message, and then collects more with one-second polls until
     /// it has `max`, `wait` has elapsed, or a poll is empty or fails. It awaits its last polls.
-    /// With a [known request size](Self::with_max_receive), a backlog gets up to 32 polls at once.
+    /// With a [known request size](Self::with_max_receive), a backlog gets concurrent polls.
     ///
     /// With [group locks](Self::with_group_locks), it returns the first poll's messages.
     ///
