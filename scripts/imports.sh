@@ -17,6 +17,10 @@ allowed() {
 found=$(
     # Plugins are examples for outsiders. plugin_copies.sh also rejects hidden names, but has to compile.
     grep -rn __private sink-sqs examples/sink-* --include='*.rs' || true
+    # The contract may not reach an engine through an inline path or a name at the crate root either.
+    find dispatch-api/src/contract -name '*.rs' ! -name tests.rs -exec sed -s '/^mod tests {$/,$d; /^ *\/\//d' {} + |
+        grep -oE '\bcrate::[{A-Za-z_]+' | grep -vxE 'crate::(contract|support)' |
+        sed 's|^|dispatch-api/src/contract: |' || true
     allowed sink-sqs <<'END'
 handle host_identity options receive region send
 send client errors http identity options telemetry wire
@@ -34,29 +38,17 @@ error_codes -
 wire -
 END
     allowed dispatch-api <<'END'
-dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
-sender batch contention departure drain encoding envelope error message plugin rate_limited_log retry routes sink watchdog
-routes contention drain encoding envelope error field filter message plugin rate_limit retry sink value watchdog
-plugin claim contention departure drain encoding envelope error message rate_limited_log retry sink value
-consume error message plugin rate_limit rate_limited_log retry sink stop
-batch adaptive departure drain error runtime sink
-sink drain encoding envelope error message
-message claim departure encoding envelope error
-claim encoding envelope error
-envelope encoding
-filter field message plugin value
-field envelope message
-adaptive -
-contention -
+dispatch contract plugin routes support
+sender batch contract plugin routes support
+consume contract plugin support
+routes contract field filter plugin support value
+filter contract field plugin value
+field contract
+plugin contract support value
+batch contract support
+contract support
+support -
 value -
-departure error
-retry error
-watchdog contention
-drain contention error
-error -
-stop -
-rate_limit -
-rate_limited_log -
 END
     allowed examples/dispatcher <<'END'
 notify config model status store

@@ -65,44 +65,31 @@
 //! | | Store large bodies elsewhere | [`claim`] |
 //! | | Route a sink that was built in Rust | [`BuiltSink::new`](plugin::BuiltSink::new) |
 
-mod adaptive;
 pub mod batch;
-pub mod claim;
 mod compat;
 pub mod consume;
-mod contention;
-mod departure;
+mod contract;
 pub mod dispatch;
-mod drain;
-mod encoding;
-mod envelope;
-mod error;
 pub mod field;
 pub mod filter;
-pub mod message;
 pub mod plugin;
-mod rate_limit;
-mod rate_limited_log;
-pub mod retry;
 pub mod routes;
-mod runtime;
 mod sender;
-mod sink;
-mod stop;
+mod support;
 #[doc(hidden)]
 pub mod value;
-mod watchdog;
 
 #[doc(hidden)]
 pub use crate::compat::*;
-pub use crate::departure::Departure;
-pub use crate::drain::DrainReport;
-pub use crate::envelope::Envelope;
-pub use crate::error::{ErrorClass, Outcome, SinkError};
+pub use crate::contract::departure::Departure;
+pub use crate::contract::drain::DrainReport;
+pub use crate::contract::envelope::Envelope;
+pub use crate::contract::error::{ErrorClass, Outcome, SinkError};
+pub use crate::contract::message::context::DeliveryContext;
+pub use crate::contract::sink::{Guarantees, Receipt, Sink, deliver_contained};
+pub use crate::contract::{claim, message, retry};
 pub use crate::field::Field;
-pub use crate::message::context::DeliveryContext;
 pub use crate::sender::{Outgoing, Sender};
-pub use crate::sink::{Guarantees, Receipt, Sink, deliver_contained};
 
 /// Items for this crate's macros and for the programs and the testkit of this workspace, which
 /// depend on its exact version. Any release may change them, and no plugin may use them.
@@ -111,11 +98,11 @@ pub use crate::sink::{Guarantees, Receipt, Sink, deliver_contained};
 /// method becomes a function or an extension trait of this module.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::consume::payload::is_sns_envelope;
-    pub use crate::departure::BatchLimit;
+    pub use crate::contract::departure::BatchLimit;
+    pub use crate::contract::error::is_deferral;
+    pub use crate::contract::message::private_headers::is_private_header;
+    pub use crate::contract::source::payload::is_sns_envelope;
     pub use crate::dispatch::outbox::delivery_identity;
-    pub use crate::error::is_deferral;
-    pub use crate::message::private_headers::is_private_header;
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
     pub use crate::plugin::options::problems::nearest;

@@ -17,7 +17,8 @@ from pathlib import Path
 Module = tuple[str, ...]
 Graph = dict[Module, set[Module]]
 
-TESTS = {"tests", "contract", "simulation"}
+TESTS = {"tests", "simulation"}
+STORE_TESTS = ("store", "contract")
 # rustfmt closes a top-level module in the first column.
 INLINE_TESTS = re.compile(
     r"^(?:pub\(\w+\) )?mod tests \{$.*?^\}$", re.MULTILINE | re.DOTALL
@@ -67,7 +68,7 @@ class Crate:
         self.names: dict[Module, dict[str, Module]] = defaultdict(dict)
         for file in sorted(source.rglob("*.rs")):
             module = module_of(source, file)
-            if TESTS.isdisjoint(module):
+            if TESTS.isdisjoint(module) and module[:2] != STORE_TESTS:
                 self.read(
                     module, COMMENT.sub("", INLINE_TESTS.sub("", file.read_text()))
                 )

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::reply::Answer;
 use super::settings::FlushReason;
-use crate::departure::Departure;
+use crate::contract::departure::Departure;
 
 /// Sends the requests of a [`Batcher`](super::Batcher).
 pub trait BatchSender: Send + Sync + 'static {

@@ -20,9 +20,9 @@ use self::queue::{Arrival, Ticket};
 pub use self::reply::{Answer, BatchReply};
 pub use self::settings::{BatchSettings, FlushReason, QueueFull};
 use self::state::{Caller, Shared, Slot, Worker, stopped};
-use crate::drain::DrainReport;
-use crate::error::{Outcome, SinkError};
-use crate::runtime::{current_runtime, now, timeout_at};
+use crate::contract::drain::DrainReport;
+use crate::contract::error::{Outcome, SinkError};
+use crate::support::runtime::{current_runtime, now, timeout_at};
 
 /// The load is reported to the sender at least once in this many admissions.
 const LOAD_REPORTED_EVERY: u64 = 16;

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use crate::error::{Outcome, SinkError};
+use crate::contract::error::{Outcome, SinkError};
 
 /// The limits of a batcher.
 ///

@@ -14,9 +14,9 @@ use super::feedback::Feedback;
 use super::queue::{Batch, Next, Queue, Reserved};
 use super::reply::Answer;
 use super::settings::BatchSettings;
-use crate::departure::{Departure, RoundTrip};
-use crate::error::{Outcome, SinkError};
-use crate::runtime::{Mutex, MutexGuard, RuntimeId};
+use crate::contract::departure::{Departure, RoundTrip};
+use crate::contract::error::{Outcome, SinkError};
+use crate::support::runtime::{Mutex, MutexGuard, RuntimeId};
 
 pub(super) struct Shared<S: BatchSender> {
     pub(super) sender: S,

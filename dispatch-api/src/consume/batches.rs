@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use super::delivery::Delivery;
 use super::task::Retry;
+use crate::contract::source::delivery::Delivery;
 
 /// The deliveries of one group that go back to the broker.
 #[derive(Default)]

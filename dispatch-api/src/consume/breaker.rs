@@ -24,8 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::delivery::Received;
-use super::source::Broker;
+use super::broker::Broker;
+use crate::contract::source::delivery::Received;
 
 /// The number of consecutive messages that must fail their first delivery to open the breaker.
 const FAILURES_TO_OPEN: usize = 5;
@@ -387,7 +387,7 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consume::lease::Lease;
+    use crate::contract::source::lease::Lease;
 
     fn failure(id: String) -> Verdict {
         let received = Received::new(id, "", Lease::unlimited());

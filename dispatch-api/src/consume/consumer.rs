@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tracing::Instrument as _;
 
-use super::delivery::Received;
 use super::driver::{Driver, Origin};
-use super::error::SourceError;
 use super::fallible::Fallible;
 use super::handler::{Handler, Observer};
 use super::log::LogObserver;
 use super::outage::Outage;
 use super::settings::{ConsumerReport, ConsumerSettings};
-use super::source::{Source, Subscription, SubscriptionPlan};
-use crate::stop::Stop;
+use crate::contract::source::delivery::Received;
+use crate::contract::source::error::SourceError;
+use crate::contract::source::{Source, Subscription, SubscriptionPlan};
+use crate::support::stop::Stop;
 
 /// The default grace period is longer than a long poll of SQS, and shorter than the 30 seconds that
 /// Kubernetes allows a pod to stop by default.

@@ -20,7 +20,7 @@ use tracing::Instrument as _;
 
 use super::batches::Batches;
 use super::breaker::{Breaker, Permit};
-use super::delivery::Delivery;
+use super::broker::Broker;
 use super::failed_groups::FailedGroups;
 use super::groups::{Admitted, Groups};
 use super::handler::{Handler, Observer};
@@ -28,9 +28,10 @@ use super::health::{ConsumerHealth, Streaks};
 use super::intake::{Intake, Next};
 use super::rate::TokenBucket;
 use super::settings::ConsumerSettings;
-use super::source::{Broker, Subscription};
 use super::tally::Tally;
 use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry, Task};
+use crate::contract::source::Subscription;
+use crate::contract::source::delivery::Delivery;
 
 /// The maximum number of deliveries per handler that are handled, wait behind their group or are
 /// being settled. It bounds the memory if a source ignores busy groups or settles slowly.

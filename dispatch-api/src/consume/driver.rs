@@ -10,16 +10,16 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep_until};
 
 use super::deliveries::Deliveries;
-use super::delivery::Delivery;
-use super::error::SourceError;
 use super::handler::{Handler, Observer};
 use super::health::ConsumerHealth;
 use super::intake::Next;
 use super::outage::{Outage, is_lasting};
 use super::settings::{ConsumerReport, ConsumerSettings};
-use super::source::{Source, Subscription, SubscriptionPlan};
-use crate::sink::catch_recorder_panic;
-use crate::stop::Stop;
+use crate::contract::sink::catch_recorder_panic;
+use crate::contract::source::delivery::Delivery;
+use crate::contract::source::error::SourceError;
+use crate::contract::source::{Source, Subscription, SubscriptionPlan};
+use crate::support::stop::Stop;
 
 /// The longest wait of a receive with [`ConsumerSettings::until_empty`].
 const UNTIL_EMPTY_WAIT: Duration = Duration::from_secs(2);

@@ -3,13 +3,13 @@
 use std::error::Error;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::delivery::{Received, Settlement};
 use super::handler::Handler;
-use super::payload::PayloadError;
 use super::settings::ConsumerSettings;
-use crate::error::ErrorChain;
-use crate::message::DecodeError;
-use crate::rate_limited_log::RateLimitedLog;
+use crate::contract::error::ErrorChain;
+use crate::contract::message::DecodeError;
+use crate::contract::source::delivery::{Received, Settlement};
+use crate::contract::source::payload::PayloadError;
+use crate::support::rate_limited_log::RateLimitedLog;
 
 /// The maximum number of handler errors that are logged per minute. Further errors within that
 /// minute are only counted.

@@ -11,7 +11,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::delivery::{Delivery, Received};
+use crate::contract::source::delivery::{Delivery, Received};
 
 /// A delivery that waits behind an earlier delivery of its group.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::delivery::{Received, Settlement};
-use super::error::{SettleError, SourceError};
 use super::health::ConsumerHealth;
+use crate::contract::source::delivery::{Received, Settlement};
+use crate::contract::source::error::{SettleError, SourceError};
 
 /// Application code that handles deliveries.
 ///

@@ -1,7 +1,7 @@
 //! A consumer's health, as its receives, handlers and settlements show it.
 
 use super::breaker::Breaker;
-use super::delivery::{Received, Settlement};
+use crate::contract::source::delivery::{Received, Settlement};
 
 const MAX_FAILED_SETTLEMENTS: u64 = 3;
 const MAX_UNACKNOWLEDGED: u64 = 20;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::source::{Broker, Subscription};
+use super::broker::Broker;
+use crate::contract::source::Subscription;
 
 /// The maximum number of open receives.
 const MAX_WINDOW: usize = 64;

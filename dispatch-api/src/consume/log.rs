@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::delivery::{Received, Settlement};
-use super::error::{SettleError, SourceError};
 use super::handler::Observer;
 use super::health::ConsumerHealth;
-use crate::error::ErrorChain;
-use crate::rate_limited_log::RateLimitedLog;
+use crate::contract::error::ErrorChain;
+use crate::contract::source::delivery::{Received, Settlement};
+use crate::contract::source::error::{SettleError, SourceError};
+use crate::support::rate_limited_log::RateLimitedLog;
 
 /// A logged hook id is truncated to this length, because any producer can choose the id.
 const MAX_ID_CHARS: usize = 128;

@@ -2,47 +2,42 @@
 
 mod batches;
 mod breaker;
+mod broker;
 mod consumer;
 mod deliveries;
-mod delivery;
 mod driver;
-mod error;
 mod failed_groups;
 mod fallible;
 mod groups;
 mod handler;
 mod health;
 mod intake;
-mod lease;
 mod log;
 mod meter;
 mod outage;
-pub(crate) mod payload;
 mod rate;
 pub(crate) mod receive;
-mod received_batch;
 mod registry;
+mod repeat;
 mod settings;
-mod source;
 mod tally;
 mod task;
 
 pub use self::consumer::Consumer;
-pub use self::delivery::{
-    Delivery, Received, Settlement, repeat_settlement, repeat_settlement_within,
-};
-pub use self::error::{SettleError, SourceError};
 pub use self::handler::{Handler, Observer};
 pub use self::health::ConsumerHealth;
-pub use self::lease::{Lease, LeaseExtender};
 pub use self::log::LogObserver;
 pub use self::meter::SourceMeter;
-pub use self::payload::PayloadError;
 pub use self::receive::{Polled, Poller, receive_detached};
-pub use self::received_batch::Batch;
 pub use self::registry::{BuildSource, BuiltSource, LINKED_SOURCES, SourcePlugin, SourceRegistry};
+pub use self::repeat::{repeat_settlement, repeat_settlement_within};
 pub use self::settings::{ConsumerReport, ConsumerSettings};
-pub use self::source::{
+pub use crate::contract::source::delivery::{Delivery, Received, Settlement};
+pub use crate::contract::source::error::{SettleError, SourceError};
+pub use crate::contract::source::lease::{Lease, LeaseExtender};
+pub use crate::contract::source::payload::PayloadError;
+pub use crate::contract::source::received_batch::Batch;
+pub use crate::contract::source::{
     Registration, RepublishesRetries, Source, SourceExt, Subscription, SubscriptionPlan,
 };
-pub use crate::stop::Stop;
+pub use crate::support::stop::Stop;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::error::SourceError;
 use super::handler::Observer;
 use super::settings::ConsumerSettings;
-use crate::error::ErrorClass;
-use crate::retry::exponential;
-use crate::sink::catch_recorder_panic;
+use crate::contract::error::ErrorClass;
+use crate::contract::retry::exponential;
+use crate::contract::sink::catch_recorder_panic;
+use crate::contract::source::error::SourceError;
 
 /// Multiplies the first backoff after an error that an operator has to correct.
 const CONFIG_FACTOR: u32 = 5;

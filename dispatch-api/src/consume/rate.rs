@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::intake::Next;
-use crate::rate_limit::RateLimit;
+use crate::support::rate_limit::RateLimit;
 
 /// The longest time that a receive waits for more tokens after the first.
 const MAX_BATCH_WAIT: Duration = Duration::from_secs(1);

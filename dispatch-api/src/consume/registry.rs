@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::error::SourceError;
-use super::source::{Source, Subscription, SubscriptionPlan};
+use crate::contract::source::error::SourceError;
+use crate::contract::source::{Source, Subscription, SubscriptionPlan};
 use crate::plugin::options::{split_kind, suggest_keys};
 use crate::plugin::{BuildError, DuplicateKind, HostServices, Problems, normalize, read_options};
 

@@ -4,9 +4,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use super::delivery::{Received, Settlement};
-use crate::rate_limit::RateLimit;
-use crate::retry::{Draw, exponential, jittered};
+use crate::contract::retry::{Draw, exponential, jittered};
+use crate::contract::source::delivery::{Received, Settlement};
+use crate::support::rate_limit::RateLimit;
 
 const DEFAULT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RECOMMENDED_RETRY_PAUSE: Duration = Duration::from_secs(30);

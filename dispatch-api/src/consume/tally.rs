@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::delivery::Settlement;
 use super::settings::ConsumerReport;
 use super::task::{Disposition, Done};
+use crate::contract::source::delivery::Settlement;
 
 /// [`until_empty`](super::ConsumerSettings::until_empty) waits for redeliveries that are due within
 /// this time.

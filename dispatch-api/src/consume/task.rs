@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::breaker::{Identity, Ticket, Verdict};
-use super::delivery::{Delivery, Received, Settlement};
-use super::error::{SettleError, SourceError};
+use super::broker::Broker;
 use super::handler::{Handler, Observer};
 use super::log::log_drop;
 use super::settings::ConsumerSettings;
-use super::source::Broker;
-use crate::sink::catch_recorder_panic;
+use crate::contract::sink::catch_recorder_panic;
+use crate::contract::source::delivery::{Delivery, Received, Settlement};
+use crate::contract::source::error::{SettleError, SourceError};
 
 /// The time that a settlement may take after the shutdown deadline, or after the consumer is
 /// dropped.

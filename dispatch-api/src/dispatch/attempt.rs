@@ -17,18 +17,18 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::outbox::DueDelivery;
 use super::settings::DispatchSettings;
-use crate::departure::{BatchLimit, Departure, Gate, Stage};
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
-use crate::message::context::DeliveryContext;
-use crate::message::headers::HeaderForwarding;
+use crate::contract::departure::{BatchLimit, Departure, Gate, Stage};
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::message::headers::HeaderForwarding;
+use crate::contract::sink::{Receipt, contained};
 use crate::plugin::check_in::{Overflow, store_if_large};
 use crate::plugin::services::{HostServices, Lease};
 use crate::routes::succession::{Place, in_place};
 use crate::routes::{SinkGuard, TenantRoutes};
-use crate::sink::{Receipt, contained};
-use crate::stop::Stop;
+use crate::support::encoding::Fingerprint;
+use crate::support::stop::Stop;
 
 /// The services, settings and signals that all attempts of a dispatcher share.
 pub(super) struct Environment {

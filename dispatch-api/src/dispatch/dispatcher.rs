@@ -11,10 +11,10 @@ use super::driver::{Controls, Driver, RetryAt};
 use super::outbox::Outbox;
 use super::report::{OpenBreaker, RateShares, SinkReport};
 use super::settings::DispatchSettings;
-use crate::drain::DrainReport;
+use crate::contract::drain::DrainReport;
 use crate::plugin::services::{HostServices, Lease};
 use crate::routes::TenantRoutes;
-use crate::stop::Stop;
+use crate::support::stop::Stop;
 
 /// Delivers the hooks in an [`Outbox`] through the sinks of [`TenantRoutes`].
 ///

@@ -19,11 +19,11 @@ use super::outbox::{Claim, End, Ended, Outbox, OutboxError, Recall};
 use super::report::{OpenBreaker, RateShares, SinkReport};
 use super::run::Run;
 use super::scheduler::{DestinationId, Windows};
-use crate::drain::DrainReport;
-use crate::error::ErrorChain;
-use crate::rate_limited_log::RateLimitedLog;
+use crate::contract::drain::DrainReport;
+use crate::contract::error::ErrorChain;
+use crate::contract::sink::Ordering;
 use crate::routes::{DeliveryOptions, RouteSnapshot, TenantRoutes, telemetry};
-use crate::sink::Ordering;
+use crate::support::rate_limited_log::RateLimitedLog;
 
 /// The backoff after a failed call to the outbox. It doubles up to the maximum.
 const OUTBOX_BACKOFF: Duration = Duration::from_millis(100);

@@ -18,11 +18,11 @@ use super::policy::Policy;
 use super::scheduler::{
     Concurrency, DestinationId, Failure, Job, Limits, Permit, Scheduler, Sequence, Started, Verdict,
 };
-use crate::drain::DrainReport;
-use crate::encoding::Fingerprint;
-use crate::error::{Outcome, SinkError};
+use crate::contract::drain::DrainReport;
+use crate::contract::error::{Outcome, SinkError};
+use crate::contract::sink::{ConcurrencyLimit, Guarantees, Ordering};
 use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, Target, TenantRoutes, UNROUTED};
-use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
+use crate::support::encoding::Fingerprint;
 
 /// The minimum time for which a tenant's deliveries wait after the sink's own queue was full.
 const MIN_FULL_DELAY: Duration = Duration::from_millis(10);

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::outbox::{DueDelivery, End};
-use crate::error::ErrorChain;
+use crate::contract::error::ErrorChain;
 use crate::plugin::shown;
-use crate::rate_limited_log::RateLimitedLog;
+use crate::support::rate_limited_log::RateLimitedLog;
 
 /// The maximum number of kinds of failure that are tracked at once.
 const MAX_KINDS: usize = 1_024;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError};
 use super::run::{Release, RunId};
-use crate::envelope::{Envelope, EnvelopeId};
+use crate::contract::envelope::{Envelope, EnvelopeId};
 
 /// A delivery's position in its queue: its due time, then its number in the order of acceptance.
 type Place = (Instant, u64);

@@ -30,4 +30,4 @@ pub use self::report::OpenBreaker;
 pub use self::report::{LaneReport, LaneState, Limit, RateShares, RateUse, SinkReport};
 pub use self::settings::DispatchSettings;
 pub use crate::routes::{OrderingKey, UNROUTED};
-pub use crate::stop::Stop;
+pub use crate::support::stop::Stop;

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::outbox::{DueDelivery, End, Ended};
-use crate::envelope::EnvelopeId;
+use crate::contract::envelope::EnvelopeId;
 use crate::routes::{Address, RouteSnapshot, UNROUTED};
 
 /// The maximum number of moved deliveries that are remembered. Beyond this number, the deliveries

@@ -16,10 +16,10 @@ use super::clock::Reading;
 use super::run::Run;
 use super::scheduler;
 use super::settings::DispatchSettings;
-use crate::envelope::Envelope;
-use crate::error::SinkError;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::sink::Receipt;
 use crate::routes::{Address, DeliveryOptions, OrderingKey, RouteSnapshot};
-use crate::sink::Receipt;
 
 /// An error from an outbox's store. The dispatcher logs it and retries after a delay.
 pub type OutboxError = Box<dyn Error + Send + Sync>;

@@ -11,10 +11,10 @@ use super::attempt::{Environment, Request};
 use super::clock::{Reading, RetryClock};
 use super::outbox::{DueDelivery, End, Ended, Tries};
 use super::scheduler::{Evidence, MAX_DELAY, MIN_DELAY, Opened, Throttle, Verdict};
-use crate::error::{ErrorClass, Outcome, SinkError};
-use crate::retry::{Draw, RETRY_AFTER_CEILING};
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::retry::{Draw, RETRY_AFTER_CEILING};
+use crate::contract::sink::Receipt;
 use crate::routes::{Reroute, TenantRoutes, UNROUTED, route_removed};
-use crate::sink::Receipt;
 
 /// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).
 const GRACE_PERIOD: Duration = Duration::from_secs(300);

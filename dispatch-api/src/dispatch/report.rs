@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::envelope::EnvelopeId;
-use crate::error::SinkError;
+use crate::contract::envelope::EnvelopeId;
+use crate::contract::error::SinkError;
 
 /// An open circuit breaker: a sink, or one tenant at a sink, that fails or is throttled.
 #[derive(Clone, Debug)]

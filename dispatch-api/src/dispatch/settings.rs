@@ -4,8 +4,8 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::message::Origin;
-use crate::retry::RetryPolicy;
+use crate::contract::message::Origin;
+use crate::contract::retry::RetryPolicy;
 
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The dispatcher adds this margin to a sink's timeout, so that the sink has time to report its own

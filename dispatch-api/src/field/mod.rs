@@ -24,8 +24,8 @@ use std::sync::OnceLock;
 
 use self::body::Body;
 pub use self::body::{BodyError, inflate};
-use crate::envelope::{Envelope, HeaderField};
-use crate::message::is_header_name;
+use crate::contract::envelope::{Envelope, HeaderField};
+use crate::contract::message::is_header_name;
 
 const DEFAULT_INFLATE_LIMIT: usize = 16 << 20;
 

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::Parsed;
 use super::expression::{Expression, Predicate, Subject};
+use crate::contract::message::is_ever_forwarded;
 use crate::field::Field;
-use crate::message::is_ever_forwarded;
 use crate::plugin::options::{Problems, join, unknown};
 use crate::value::{self, ValueError};
 

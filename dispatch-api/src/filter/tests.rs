@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::Verdict::{Match, NoMatch, Undecided};
 use super::*;
-use crate::envelope::HeaderField;
+use crate::contract::envelope::HeaderField;
 use crate::plugin::read_options;
 
 fn verdict(filter: &Value, body: &str) -> Verdict {

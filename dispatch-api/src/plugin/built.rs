@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::intercept::declared;
 use super::options::{Problems, unknown};
 use super::services::{HostServices, ServicesId};
-use crate::encoding::Fingerprint;
-use crate::sink::Sink;
+use crate::contract::sink::Sink;
+use crate::support::encoding::Fingerprint;
 
 const HAND_BUILT: &str = "(built by hand)";
 
@@ -201,7 +201,7 @@ fn write_canonical(value: &Value, out: &mut String) {
             let sorted: BTreeMap<&String, &Value> = members.iter().collect();
             out.push('{');
             for (name, member) in sorted {
-                crate::message::push_json_string(out, name);
+                crate::contract::message::push_json_string(out, name);
                 out.push(':');
                 write_canonical(member, out);
                 out.push(',');

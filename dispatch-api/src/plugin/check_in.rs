@@ -13,14 +13,14 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::overflow::Overflow;
 use self::turns::Turns;
-use crate::claim::{ClaimCheck, ClaimRef};
-use crate::drain::{DrainReport, InFlight};
-use crate::envelope::Envelope;
-use crate::error::{Outcome, SinkError};
-use crate::message::context::DeliveryContext;
+use crate::contract::claim::{ClaimCheck, ClaimRef};
+use crate::contract::drain::{DrainReport, InFlight};
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{Outcome, SinkError};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Ordering, Receipt, Sink};
 use crate::plugin::intercept::{InterceptedSink, Interceptor};
 use crate::plugin::services::HostServices;
-use crate::sink::{Ordering, Receipt, Sink};
 
 /// The timeout of a sink that declares none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::options::{Problems, read_options};
-use crate::message::Format;
-use crate::message::additions::check_attribute_name;
+use crate::contract::message::Format;
+use crate::contract::message::additions::check_attribute_name;
 
 const FORMAT: &str = "format";
 const ATTRIBUTES: &str = "attributes";

@@ -10,12 +10,12 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::parts::declare_wrapped;
-use crate::drain::DrainReport;
-use crate::envelope::Envelope;
-use crate::error::SinkError;
-use crate::message::context::DeliveryContext;
-use crate::sink::diagnosis::Diagnosis;
-use crate::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
+use crate::contract::drain::DrainReport;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::diagnosis::Diagnosis;
+use crate::contract::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
 
 /// The behavior that an [`InterceptedSink`] adds to its inner sink.
 ///

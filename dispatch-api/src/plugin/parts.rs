@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use crate::drain::InFlight;
-use crate::sink::Sink;
+use crate::contract::drain::InFlight;
+use crate::contract::sink::Sink;
 
 /// An object that a drain closes. Its address identifies it.
 pub(crate) type Part = Weak<dyn fmt::Debug + Send + Sync>;

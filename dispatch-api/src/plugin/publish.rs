@@ -21,23 +21,23 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
 use self::window::Window;
-use crate::departure::Departure;
-use crate::drain::DrainReport;
-use crate::envelope::Envelope;
-use crate::error::{ErrorClass, Outcome, SinkError};
-use crate::message::additions::invalid_attribute;
-use crate::message::context::DeliveryContext;
-use crate::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
+use crate::contract::departure::Departure;
+use crate::contract::drain::DrainReport;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::message::additions::invalid_attribute;
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
+use crate::contract::retry::throttle_after;
+use crate::contract::sink::{
+    ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
+};
 use crate::plugin::Diagnosis;
 use crate::plugin::format::WithFormat;
 use crate::plugin::options::{Problems, read_options};
 use crate::plugin::registry::SinkPlugin;
 use crate::plugin::services::HostServices;
 use crate::plugin::sink_core::SinkCore;
-use crate::retry::throttle_after;
-use crate::sink::{
-    ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
-};
 
 /// The destination-specific part of a sink that sends messages one at a time.
 ///

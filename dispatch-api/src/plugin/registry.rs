@@ -10,11 +10,11 @@ pub use super::built::{BuildError, BuiltSink, SinkKey};
 use super::check_in::with_claim_check;
 use super::intercept::declared;
 use super::options::normalize;
-pub use crate::encoding::Fingerprint;
+use crate::contract::sink::Sink;
 use crate::plugin::options::Problems;
 use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
-use crate::sink::Sink;
+pub use crate::support::encoding::Fingerprint;
 
 /// Builds a sink from its options, without network access. Reports all problems at once.
 pub type BuildSink = fn(&Value, &HostServices) -> Result<Arc<dyn Sink>, Problems>;

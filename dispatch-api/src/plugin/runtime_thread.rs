@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
-use crate::error::{Outcome, SinkError};
+use crate::contract::error::{Outcome, SinkError};
 
 /// A single-threaded Tokio runtime on its own thread, which starts on first use.
 ///

@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::redact::REDACTED;
 use super::options::Problems;
 use super::restrictions::origin;
-use crate::encoding::Fingerprint;
+use crate::support::encoding::Fingerprint;
 
 const DESTINATION: &str = "x-destination";
 const TEMPLATE: &str = "x-template";

@@ -11,11 +11,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::claim::{ClaimCheck, ClaimId};
-use crate::encoding::Fingerprint;
-use crate::envelope::{Envelope, EnvelopeId};
+use crate::contract::claim::{ClaimCheck, ClaimId};
+use crate::contract::envelope::{Envelope, EnvelopeId};
+use crate::contract::retry::Draw;
 use crate::plugin::restrictions::Restrictions;
-use crate::retry::Draw;
+use crate::support::encoding::Fingerprint;
 
 /// The default number of deliveries that a host runs at once for a sink that has no limit of its
 /// own.

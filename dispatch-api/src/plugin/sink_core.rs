@@ -7,11 +7,11 @@ use std::sync::Arc;
 use super::check_in::CheckIn;
 use super::parts::declare_sink;
 use super::services::HostServices;
-use crate::drain::InFlight;
-use crate::envelope::Envelope;
-use crate::error::SinkError;
-use crate::message::context::DeliveryContext;
-use crate::sink::{Guarantees, Receipt, Sink};
+use crate::contract::drain::InFlight;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Guarantees, Receipt, Sink};
 
 /// The common part of a sink that implements [`Sink`] directly. Clones share their state.
 ///

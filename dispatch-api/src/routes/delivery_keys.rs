@@ -11,7 +11,7 @@ use super::options::{DeliveryOptions, OrderingKey};
 use crate::field::Field;
 use crate::plugin::options::suggest_keys;
 use crate::plugin::{HostServices, OptionsSchema, Problems, read_options};
-use crate::rate_limit::RateLimit;
+use crate::support::rate_limit::RateLimit;
 
 /// The options that every sink has.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

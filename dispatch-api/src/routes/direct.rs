@@ -12,12 +12,12 @@ use tokio::runtime::Handle;
 
 use super::succession::Succession;
 use super::{NamedSink, Routed, Selection, SinkGuard, TenantRoutes};
-use crate::drain::InFlightGuard;
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::error::{ErrorClass, SinkError};
-use crate::message::context::DeliveryContext;
-use crate::sink::{Ordering, Receipt};
+use crate::contract::drain::InFlightGuard;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{ErrorClass, SinkError};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Ordering, Receipt};
+use crate::support::encoding::Fingerprint;
 
 /// The result of one attempt at each sink of a route.
 pub(super) type Delivered = Result<BTreeMap<String, Receipt>, DeliverError>;

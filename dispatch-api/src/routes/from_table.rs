@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::delivery_keys::DeliveryKeys;
 use super::sink::NamedSink;
+use crate::contract::sink::Sink;
 use crate::filter::Filter;
 use crate::plugin::built::Identity;
 use crate::plugin::options::{split_kind, suggest_keys};
 use crate::plugin::{BuildError, BuiltSink, HostServices, OptionsSchema, Problems, Registry};
-use crate::sink::Sink;
 
 impl NamedSink {
     /// Builds a sink from a table of TOML, JSON or another serde format.

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::envelope::Envelope;
+use crate::contract::envelope::Envelope;
 use crate::field::{Field, FieldValue, Fields};
 use crate::plugin::{RateLimitedLog, shown};
 

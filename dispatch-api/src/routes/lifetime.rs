@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use crate::drain::InFlight;
+use crate::contract::drain::InFlight;
+use crate::contract::sink::Sink;
 use crate::plugin::parts::{Part, parts_of};
-use crate::sink::Sink;
 
 /// The states of a sink and of those that it wraps, from the outermost to the innermost. It is
 /// never empty.

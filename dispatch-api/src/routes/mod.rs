@@ -52,15 +52,15 @@ pub use self::swap::{Retired, SwapReport};
 pub use self::table::{RouteChange, RouteTable, TenantSink};
 pub(crate) use self::target::{Address, Target};
 use self::telemetry::Meters;
-use crate::envelope::Envelope;
-use crate::error::SinkError;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::message::headers::HeaderForwarding;
+use crate::contract::retry::RetryPolicy;
 use crate::field::Field;
-use crate::message::headers::HeaderForwarding;
 use crate::plugin::registry::SinkKey;
 use crate::plugin::shown;
-pub use crate::rate_limit::RateLimit;
-use crate::retry::RetryPolicy;
-use crate::watchdog::Watchdog;
+pub use crate::support::rate_limit::RateLimit;
+use crate::support::watchdog::Watchdog;
 
 /// The active routes of a host.
 ///

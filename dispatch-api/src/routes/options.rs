@@ -2,10 +2,10 @@
 
 use std::num::NonZeroUsize;
 
-use crate::encoding::sha256_hex;
-use crate::envelope::Envelope;
+use crate::contract::envelope::Envelope;
 use crate::field::Field;
-use crate::rate_limit::RateLimit;
+use crate::support::encoding::sha256_hex;
+use crate::support::rate_limit::RateLimit;
 
 /// The maximum length of an ordering key. A longer key is replaced by its digest.
 const MAX_KEY_BYTES: usize = 256;
@@ -79,7 +79,7 @@ impl From<Field> for OrderingKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::envelope::{EnvelopeId, HeaderField};
+    use crate::contract::envelope::{EnvelopeId, HeaderField};
 
     fn key(field: OrderingKey, body: &str) -> String {
         let hook = Envelope::new(EnvelopeId::v7(0, &[0; 10]), "shop", 0, body.to_owned())

@@ -13,13 +13,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::lifetime::{Lifetime, Use};
-use crate::drain::{DrainReport, InFlight};
-use crate::envelope::Envelope;
-use crate::error::SinkError;
-use crate::message::context::DeliveryContext;
+use crate::contract::drain::{DrainReport, InFlight};
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Guarantees, Receipt, Sink};
 use crate::plugin::parts::declare_sink;
 use crate::plugin::registry::{BuildError, BuiltSink};
-use crate::sink::{Guarantees, Receipt, Sink};
 
 /// A sink that has not been used for this long is drained, and built again when it is needed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

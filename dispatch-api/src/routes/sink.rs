@@ -9,12 +9,12 @@ use serde_json::Value;
 use super::DeliveryOptions;
 use super::per_tenant::{Held, PerTenant, Unbuilt};
 use super::slot::Slot;
-use crate::drain::InFlightGuard;
-use crate::encoding::Fingerprint;
-use crate::error::SinkError;
+use crate::contract::drain::InFlightGuard;
+use crate::contract::error::SinkError;
+use crate::contract::sink::{Ordering, Sink};
 use crate::filter::Filter;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, SinkKey, build_keyed};
-use crate::sink::{Ordering, Sink};
+use crate::support::encoding::Fingerprint;
 
 /// A sink under the name that a configuration gives it.
 #[derive(Clone, Debug)]

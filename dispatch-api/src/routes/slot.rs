@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use super::lifetime::{Lifetime, Use};
 use super::per_tenant::PerTenant;
 use super::shards::hash_of;
-use crate::encoding::Fingerprint;
+use crate::contract::sink::{Ordering, Sink};
 use crate::plugin::built::{BuildError, BuiltSink, Identity, Rebuild, SinkKey};
-use crate::sink::{Ordering, Sink};
+use crate::support::encoding::Fingerprint;
 
 const DESTINATION_DIGITS: usize = 32;
 

@@ -19,14 +19,14 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use super::SinkGuard;
-use crate::contention::Demand;
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::error::{Outcome, SinkError};
-use crate::message::context::DeliveryContext;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{Outcome, SinkError};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Ordering, Receipt, Sink, contained};
 use crate::plugin::check_in::turns::{Turn, Turns};
 use crate::plugin::check_in::{DEFAULT_TIMEOUT, holding_for_first_poll};
-use crate::sink::{Ordering, Receipt, Sink, contained};
+use crate::support::encoding::Fingerprint;
+use crate::support::watchdog::contention::Demand;
 
 /// The keys that have deliveries in flight.
 #[derive(Default)]

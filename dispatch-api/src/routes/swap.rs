@@ -11,7 +11,7 @@ use super::sink::NamedSink;
 use super::slot::Slot;
 use super::snapshot::RouteSnapshot;
 use super::table::RouteChange;
-use crate::drain::DrainReport;
+use crate::contract::drain::DrainReport;
 use crate::plugin::built::BuildError;
 
 /// Keeps the sinks of one set of routes open. The key is the address of a sink's slot.

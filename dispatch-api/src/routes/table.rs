@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::{NamedSink, RouteId};
-use crate::encoding::sha256_hex;
+use crate::contract::message::headers::HeaderForwarding;
+use crate::contract::retry::RetryPolicy;
 use crate::field::Field;
-use crate::message::headers::HeaderForwarding;
-use crate::retry::RetryPolicy;
+use crate::support::encoding::sha256_hex;
 
 /// A sink that a tenant has, or once had, in place of its sources' sinks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

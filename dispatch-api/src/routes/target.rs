@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::history::find;
 use super::{NamedSink, Reroute, RouteSnapshot, SinkGuard, TenantRoutes, route_removed};
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::message::headers::HeaderForwarding;
+use crate::contract::envelope::Envelope;
+use crate::contract::message::headers::HeaderForwarding;
+use crate::support::encoding::Fingerprint;
 
 /// The hook and the sink of a delivery.
 #[derive(Clone, Copy)]

@@ -15,16 +15,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::lock;
 use crate::batch::{Answer, BatchSettings, QueueFull};
-use crate::contention::contended;
-use crate::departure::{Departure, Gates, RoundTrip, Stage, TimeLimit, timed_out};
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
-use crate::message::context::DeliveryContext;
+use crate::contract::departure::{Departure, Gates, RoundTrip, Stage, TimeLimit, timed_out};
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{ConcurrencyLimit, Ordering, Sink};
 use crate::plugin::check_in::DEFAULT_TIMEOUT;
 use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
 use crate::routes::NamedSink;
-use crate::sink::{ConcurrencyLimit, Ordering, Sink};
+use crate::support::encoding::Fingerprint;
+use crate::support::watchdog::contention::contended;
 
 /// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
 /// may request a delay of zero.

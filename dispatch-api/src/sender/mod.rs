@@ -20,15 +20,15 @@ use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
 use self::target::{Attempted, Sending, Target};
 use self::tenant::Tenant;
-use crate::departure::{TimeLimit, timed_out};
-use crate::drain::{DrainReport, InFlight, InFlightGuard};
-use crate::error::{ErrorChain, Outcome, SinkError};
+use crate::contract::departure::{TimeLimit, timed_out};
+use crate::contract::drain::{DrainReport, InFlight, InFlightGuard};
+use crate::contract::error::{ErrorChain, Outcome, SinkError};
+use crate::contract::retry::{Draw, RetryPolicy};
+use crate::contract::sink::{Receipt, Sink};
 use crate::plugin::{HostServices, Pool};
-use crate::rate_limited_log::RateLimitedLog;
-use crate::retry::{Draw, RetryPolicy};
 use crate::routes::TenantRoutes;
-use crate::sink::{Receipt, Sink};
-use crate::watchdog::{Job, JobHandle, Kind, Watchdog};
+use crate::support::rate_limited_log::RateLimitedLog;
+use crate::support::watchdog::{Job, JobHandle, Kind, Watchdog};
 
 /// The default timeout of a send. It is one minute shorter than the five-minute deduplication
 /// window of a FIFO queue, so that the last request still arrives within the window.

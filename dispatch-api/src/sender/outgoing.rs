@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::encoding::Fingerprint;
-use crate::envelope::Envelope;
-use crate::error::SinkError;
-use crate::message::additions::{Additions, is_valid_id};
-use crate::message::context::DeliveryContext;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::SinkError;
+use crate::contract::message::additions::{Additions, is_valid_id};
+use crate::contract::message::context::DeliveryContext;
 use crate::plugin::HostServices;
+use crate::support::encoding::Fingerprint;
 
 /// A message for a [`Sender`](super::Sender).
 ///

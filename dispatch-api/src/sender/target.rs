@@ -8,15 +8,15 @@ use smallvec::{SmallVec, smallvec};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
-use crate::contention;
-use crate::departure::{Departure, Gates, TimeLimit};
-use crate::drain::InFlightGuard;
-use crate::envelope::Envelope;
-use crate::error::{Outcome, SinkError};
-use crate::message::context::DeliveryContext;
+use crate::contract::departure::{Departure, Gates, TimeLimit};
+use crate::contract::drain::InFlightGuard;
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{Outcome, SinkError};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::sink::{Receipt, deliver_contained};
 use crate::plugin::Pool;
 use crate::routes::{Attempt, DeliverError, SinkGuard, TenantRoutes};
-use crate::sink::{Receipt, deliver_contained};
+use crate::support::watchdog::contention;
 
 pub(super) enum Target {
     Sink(Arc<SinkCapacity>),

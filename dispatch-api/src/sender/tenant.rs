@@ -20,8 +20,8 @@ use smallvec::SmallVec;
 
 use super::capacity::{Group, SinkCapacity};
 use super::lock;
-use crate::contention::contended;
-use crate::departure::{Gate, Gates};
+use crate::contract::departure::{Gate, Gates};
+use crate::support::watchdog::contention::contended;
 
 /// A group's turn gives it room for this fraction of its window, which is about one batch.
 const TURNS_PER_WINDOW: usize = 4;

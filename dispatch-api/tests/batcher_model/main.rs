@@ -7,7 +7,7 @@
 //! This is a separate binary because that source refers to the crate root, which is replaced here.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
-#[path = "../../src/adaptive.rs"]
+#[path = "../../src/support/adaptive.rs"]
 #[expect(dead_code, reason = "only the scheduler sets a floor")]
 mod adaptive;
 #[path = "../../src/batch/mod.rs"]
@@ -18,24 +18,30 @@ mod adaptive;
     reason = "the model calls a part of it"
 )]
 mod batch;
-#[path = "../../src/departure.rs"]
+#[path = "../../src/contract/departure.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the model has no sender")]
 mod departure;
 mod runtime;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 
-/// This module and the next two provide the crate paths that the batcher's source imports.
-mod drain {
-    pub(crate) use dispatch_api::plugin::DrainReport;
+/// This module and the next provide the crate paths that the batcher's source imports.
+mod support {
+    pub(crate) use crate::{adaptive, runtime};
 }
-mod error {
-    pub(crate) use dispatch_api::__private::is_deferral;
-    pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
-}
-mod sink {
-    pub(crate) use dispatch_api::Receipt;
-    pub(crate) use dispatch_api::plugin::catch_recorder_panic;
+mod contract {
+    pub(crate) use crate::departure;
+    pub(crate) mod drain {
+        pub(crate) use dispatch_api::plugin::DrainReport;
+    }
+    pub(crate) mod error {
+        pub(crate) use dispatch_api::__private::is_deferral;
+        pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
+    }
+    pub(crate) mod sink {
+        pub(crate) use dispatch_api::Receipt;
+        pub(crate) use dispatch_api::plugin::catch_recorder_panic;
+    }
 }
 
 use std::future::Future;

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Deliveries;
-use crate::consume::delivery::{Delivery, Received, Settlement};
-use crate::consume::error::SettleError;
+use crate::contract::source::delivery::{Delivery, Received, Settlement};
+use crate::contract::source::error::SettleError;
 
 /// The time for which buffered messages wait for the next call before they are released.
 const MAX_IDLE: Duration = Duration::from_secs(60);

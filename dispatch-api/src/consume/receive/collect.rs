@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::rounds::Round;
 use super::state::Reservation;
 use super::{Deliveries, Poller};
-use crate::consume::error::SourceError;
-use crate::consume::received_batch::Batch;
-use crate::error::ErrorClass;
+use crate::contract::error::ErrorClass;
+use crate::contract::source::error::SourceError;
+use crate::contract::source::received_batch::Batch;
 
 /// The wait of a poll that adds to a batch. A poll without a wait can miss messages.
 const COLLECTING_WAIT: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use futures_util::future::{TryFutureExt as _, join_all};
 use tokio::sync::oneshot;
 
 use super::{Polled, poll_until_usable, receive_stopped};
-use crate::consume::delivery::Delivery;
-use crate::consume::error::SourceError;
+use crate::contract::source::delivery::Delivery;
+use crate::contract::source::error::SourceError;
 
 /// Runs a receive in its own task. Prefer [`Poller`](super::Poller), which replaces this function:
 /// with this function, a cancelled receive costs its messages an attempt.

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Polled;
-use crate::consume::delivery::{Delivery, Received, Settlement};
-use crate::consume::error::{SettleError, SourceError};
+use crate::contract::source::delivery::{Delivery, Received, Settlement};
+use crate::contract::source::error::{SettleError, SourceError};
 
 /// The time that a request may take to reach the broker.
 const MARGIN: Duration = Duration::from_secs(1);

@@ -24,8 +24,8 @@ use tracing::instrument::WithSubscriber as _;
 pub use self::detached::receive_detached;
 use self::long_polls::LongPolls;
 use self::state::{Call, Shared, Step};
-use super::delivery::Delivery;
-use super::error::SourceError;
+use crate::contract::source::delivery::Delivery;
+use crate::contract::source::error::SourceError;
 use crate::plugin::PerRuntime;
 
 type Deliveries = Vec<Box<dyn Delivery>>;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::buffer::Buffer;
 use super::{Deliveries, receive_stopped};
-use crate::consume::error::SourceError;
+use crate::contract::source::error::SourceError;
 
 /// The time for which a poll's messages are reserved for its call. The call's runtime may be idle,
 /// so other calls may take the messages afterwards.

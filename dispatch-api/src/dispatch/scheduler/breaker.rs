@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::envelope::EnvelopeId;
-use crate::retry::Draw;
+use crate::contract::envelope::EnvelopeId;
+use crate::contract::retry::Draw;
 
 /// The number of consecutive failed requests that opens a breaker.
 pub(super) const THRESHOLD: usize = 5;

@@ -23,8 +23,8 @@ use super::outage::Outage;
 use super::slots::{Class, Slots, quarter, restricted_share};
 use super::window::{PREFETCH, Window, Windows};
 use super::{DestinationId, Job, Permit, Started, Verdict};
-use crate::adaptive::{INITIAL_LIMIT, Sample};
 use crate::dispatch::report::Limit;
+use crate::support::adaptive::{INITIAL_LIMIT, Sample};
 
 /// A request is *overdue* after this multiple of the best lane's latency plus `OVERDUE_MARGIN`, and
 /// at the latest after the sink's timeout divided by this factor.

@@ -34,9 +34,9 @@ use super::reading::{End, Reading};
 use super::slots::Turn;
 use super::window::PREFETCH;
 use super::{Job, Permit, Sequence, Throttle};
-use crate::departure::Gate;
-use crate::envelope::EnvelopeId;
-use crate::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::departure::Gate;
+use crate::contract::envelope::EnvelopeId;
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
 
 /// How long an idle lane is remembered.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

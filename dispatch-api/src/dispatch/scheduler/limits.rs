@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::adaptive::{AdaptiveLimit, INITIAL_LIMIT};
-use crate::departure::BatchLimit;
+use crate::contract::departure::BatchLimit;
 use crate::dispatch::report::Limit;
 use crate::routes::RateLimit;
+use crate::support::adaptive::{AdaptiveLimit, INITIAL_LIMIT};
 
 /// The time constant of the moving average in `Limiter::waiting_share`.
 const WAITING_TIME_CONSTANT: Duration = Duration::from_secs(3);

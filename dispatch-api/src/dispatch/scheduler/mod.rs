@@ -83,9 +83,9 @@ pub(super) use self::reading::End;
 pub(super) use self::slots::Class;
 pub(super) use self::window::{PREFETCH, Window, Windows};
 use super::report::RateShares;
-use crate::adaptive::Sample;
-use crate::departure::{BatchLimit, Gate};
+use crate::contract::departure::{BatchLimit, Gate};
 use crate::routes::RouteSnapshot;
+use crate::support::adaptive::Sample;
 
 /// Names the lane of hooks without a tenant at a shared sink, where `""` means the whole sink.
 const NO_TENANT: &str = "(none)";

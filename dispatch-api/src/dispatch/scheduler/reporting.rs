@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::destination::Destination;
 use super::lane::{DOWN_AFTER, Lane};
 use super::{DestinationId, NO_TENANT, Scheduler};
+use crate::contract::error::ErrorClass;
 use crate::dispatch::report::{LaneReport, LaneState, OpenBreaker, RateUse, SinkReport};
-use crate::error::ErrorClass;
 
 impl<T> Scheduler<T> {
     /// The open breakers, if they may have changed since the last call.

@@ -9,11 +9,11 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-use crate::envelope::Envelope;
-use crate::error::{ErrorClass, Outcome, SinkError};
-use crate::message::context::DeliveryContext;
-use crate::message::{Content, Message};
-use crate::sink::{Ordering, Receipt, Sink};
+use crate::contract::envelope::Envelope;
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::message::context::DeliveryContext;
+use crate::contract::message::{Content, Message};
+use crate::contract::sink::{Ordering, Receipt, Sink};
 
 /// The allowance for bytes that a sink adds to a message, such as a key and attribute framing.
 const FRAMING_BYTES: usize = 1_024;

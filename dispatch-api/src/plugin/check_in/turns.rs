@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::contention::{Demand, Observer, contended, current_observer};
-use crate::departure::Departure;
+use crate::contract::departure::Departure;
+use crate::support::watchdog::contention::{Demand, Observer, contended, current_observer};
 
 type Lines = HashMap<Option<String>, VecDeque<Arc<Waiter>>>;
 

@@ -21,7 +21,7 @@ pub(crate) use self::problems::join;
 use self::problems::{MAX_ERRORS, is_within};
 pub use self::problems::{Problem, Problems, shown, unknown};
 use self::validate::{check_table, remove_unknown_keys};
-use crate::message::DEFAULT_INLINE_MAX_BYTES;
+use crate::contract::message::DEFAULT_INLINE_MAX_BYTES;
 
 /// Reads options into a struct whose fields all have defaults.
 ///

@@ -9,9 +9,9 @@ use serde_json::json;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::*;
-use crate::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
+use crate::contract::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
+use crate::contract::message::HeaderForwarding;
 use crate::dispatch::{DispatchSettings, Dispatcher, MemoryOutbox, Stop};
-use crate::message::HeaderForwarding;
 use crate::plugin::Registry;
 use crate::routes::{NamedSink, RouteTable, TenantRoutes};
 

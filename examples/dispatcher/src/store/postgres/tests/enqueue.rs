@@ -56,7 +56,8 @@ async fn arguments_become_the_hook_or_a_clear_error() {
 async fn it_stores_the_same_headers_as_http_ingest() {
     let db = Database::create().await;
     // Every quoted string in either source is a candidate, so a name added to only one list fails.
-    let rust = include_str!("../../../../../../dispatch-api/src/message/headers.rs").split('"');
+    let rust =
+        include_str!("../../../../../../dispatch-api/src/contract/message/headers.rs").split('"');
     let sql = include_str!("../schema-2-inbox.sql").split('\'');
     let names: Vec<_> = rust.chain(sql).filter(|name| name.len() < 64).collect();
     let enqueue = "SELECT enqueue('s', 'a', '{}', headers => jsonb_object($1, $1))";

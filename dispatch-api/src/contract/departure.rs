@@ -1,0 +1,266 @@
+//! Tracks a delivery through a sink's own queue, so that the time in that queue does not count as
+//! part of an attempt.
+//!
+//! A delivery *departs* when the sink sends its request. Until then, a dispatcher or a sender can
+//! *recall* the delivery by closing the delivery's gate.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
+
+/// A flag that the deliveries of one sink and tenant, or of one group, share. It holds the number
+/// of the last delivery that may still depart. A sender numbers its deliveries from 1.
+///
+/// A gate never reopens, so a delivery cannot overtake an earlier one that was recalled.
+#[derive(Clone, Debug)]
+pub(crate) struct Gate(Arc<AtomicU64>);
+
+/// The gates of a send, which usually has one group.
+pub(crate) type Gates = SmallVec<[Gate; 1]>;
+
+impl Default for Gate {
+    fn default() -> Self {
+        Self(Arc::new(AtomicU64::new(u64::MAX)))
+    }
+}
+
+impl Gate {
+    pub(crate) fn close(&self) {
+        self.close_after(0);
+    }
+
+    pub(crate) fn close_after(&self, number: u64) {
+        self.0.fetch_min(number, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed_to(u64::MAX)
+    }
+
+    fn is_closed_to(&self, number: u64) -> bool {
+        number > self.0.load(Ordering::SeqCst)
+    }
+}
+
+/// The time in which a sender's send must finish.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeLimit {
+    pub(crate) began: Instant,
+    pub(crate) deadline: Instant,
+}
+
+/// How long recent successful requests have taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RoundTrip {
+    /// Rises at once and falls slowly, so that few requests take longer.
+    peak: Duration,
+    measured_at: Option<Instant>,
+}
+
+impl RoundTrip {
+    pub(crate) fn record(&mut self, departed: Instant, now: Instant) {
+        let latest = now - departed;
+        self.peak = latest.max((self.peak * 7 + latest) / 8);
+        self.measured_at = Some(now);
+    }
+
+    /// Whether a send has waited behind other requests for so long that its own would time out.
+    /// Without this check, an overloaded sink would start every send just before its deadline.
+    pub(crate) fn is_too_late(&self, time: TimeLimit, now: Instant) -> bool {
+        let needed = || (self.peak * 5 / 4).min((time.deadline - time.began) / 2);
+        self.measured_at > Some(time.began) && time.deadline - now < needed()
+    }
+}
+
+pub(crate) fn timed_out() -> SinkError {
+    let text = "an attempt could not start in time to finish within the sender's timeout";
+    SinkError::transient(Outcome::NotStored, "Timeout", text).lasting()
+}
+
+pub(crate) fn recalled() -> SinkError {
+    let text = "the delivery was recalled before its batch was sent";
+    SinkError::transient(Outcome::NotStored, "Recalled", text)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The sink has not queued the delivery, so its request departs when the sink is called.
+    Direct,
+    Queued,
+    Departed(Instant, Option<BatchLimit>),
+}
+
+/// The limit on a batcher's requests in flight, at the time when a request was sent.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchLimit {
+    /// The maximum number of requests in flight.
+    pub limit: usize,
+    /// Whether the limit is adaptive.
+    pub is_adaptive: bool,
+    /// Whether batches have recently had to wait because of the limit.
+    pub is_reached: bool,
+}
+
+/// Notifies a dispatcher or a sender when a queued delivery is sent.
+///
+/// A sink gets one from [`DeliveryContext::queued`](crate::DeliveryContext::queued). With a
+/// [`Batcher`](crate::batch::Batcher) it only has to pass it to
+/// [`BatchEntry::with_departure`](crate::batch::BatchEntry::with_departure).
+#[derive(Clone, Debug)]
+pub struct Departure {
+    shared: Arc<Shared>,
+    /// The deadline of a sender's delivery, which an interceptor may have changed.
+    pub(crate) deadline: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    owner: Owner,
+    stage: Mutex<Stage>,
+}
+
+#[derive(Debug)]
+enum Owner {
+    Dispatcher(Gate),
+    Sender {
+        number: u64,
+        /// Empty if the sink keeps no order.
+        gates: Gates,
+        time: TimeLimit,
+    },
+}
+
+impl Departure {
+    pub(crate) fn new(gate: Gate) -> Self {
+        Self::of(Owner::Dispatcher(gate))
+    }
+
+    pub(crate) fn of_send(number: u64, gates: Gates, time: TimeLimit) -> Self {
+        Self::of(Owner::Sender {
+            number,
+            gates,
+            time,
+        })
+    }
+
+    fn of(owner: Owner) -> Self {
+        let stage = Mutex::new(Stage::Direct);
+        Self {
+            shared: Arc::new(Shared { owner, stage }),
+            deadline: None,
+        }
+    }
+
+    /// Starts the attempt's clock. Pass the same instant for all deliveries of one request.
+    ///
+    /// Returns `false` if the delivery was recalled. The sink must then return a transient error
+    /// without sending it, which uses no attempt.
+    #[must_use]
+    pub fn depart(&self, now: Instant) -> bool {
+        self.depart_under(None, now)
+    }
+
+    /// Like [`Departure::depart`], for the batcher.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn depart_under(&self, limit: Option<BatchLimit>, now: Instant) -> bool {
+        // The gate is read under the lock, so a delivery that is seen as `Queued` after its gate
+        // has closed can never depart.
+        let mut stage = self.lock();
+        let is_open = !self.is_barred(*stage);
+        if is_open {
+            *stage = Stage::Departed(now, limit);
+        }
+        is_open
+    }
+
+    /// Recalls the queued deliveries of the same sink and tenant. Call this method when this
+    /// delivery is throttled, and before the next request is sent, so that the queued deliveries do
+    /// not overtake the throttled one.
+    pub fn recall_queued(&self) {
+        match &self.shared.owner {
+            Owner::Dispatcher(gate) => gate.close(),
+            Owner::Sender { number, gates, .. } => {
+                gates.iter().for_each(|gate| gate.close_after(*number));
+            }
+        }
+    }
+
+    /// Recalls the deliveries that must not overtake the retry of this one.
+    pub(crate) fn failed(&self, error: &SinkError) {
+        let keeps_position = match self.shared.owner {
+            Owner::Dispatcher(_) => matches!(error.class(), ErrorClass::RetryAfter(_)),
+            Owner::Sender { .. } => error.class().is_retryable() && !error.is_lasting(),
+        };
+        if keeps_position {
+            self.recall_queued();
+        }
+    }
+
+    /// Returns the error of a sender's delivery that must stay out of the batch being formed.
+    pub(crate) fn rejection(&self, round_trip: RoundTrip, now: Instant) -> Option<SinkError> {
+        if round_trip.is_too_late(self.time_limit()?, now) {
+            return Some(timed_out());
+        }
+        self.is_recalled().then(recalled)
+    }
+
+    pub(crate) fn is_recalled(&self) -> bool {
+        let stage = self.stage();
+        stage == Stage::Queued && self.is_barred(stage)
+    }
+
+    fn is_barred(&self, stage: Stage) -> bool {
+        match &self.shared.owner {
+            Owner::Dispatcher(gate) => gate.is_closed(),
+            Owner::Sender { number, gates, .. } => {
+                !self.is_repeated(stage) && gates.iter().any(|gate| gate.is_closed_to(*number))
+            }
+        }
+    }
+
+    /// Whether a wrapper delivers a sender's message again, for example to a fallback queue. The
+    /// failure of the first request must not recall the second.
+    fn is_repeated(&self, stage: Stage) -> bool {
+        matches!(
+            (&self.shared.owner, stage),
+            (Owner::Sender { .. }, Stage::Departed(..))
+        )
+    }
+
+    fn time_limit(&self) -> Option<TimeLimit> {
+        match self.shared.owner {
+            Owner::Dispatcher(_) => None,
+            Owner::Sender { time, .. } => Some(time),
+        }
+    }
+
+    /// Marks the delivery as queued, and returns the handle for the sink.
+    pub(crate) fn queued(&self, deadline: Option<Instant>) -> Self {
+        let mut stage = self.lock();
+        if !self.is_repeated(*stage) {
+            *stage = Stage::Queued;
+        }
+        Self {
+            shared: Arc::clone(&self.shared),
+            deadline: self.time_limit().and(deadline),
+        }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        *self.lock()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Stage> {
+        self.shared
+            .stage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

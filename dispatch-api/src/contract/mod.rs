@@ -1,0 +1,13 @@
+//! What a plugin and its caller promise each other. Start with `sink.rs`, or `source/` for consuming.
+//!
+//! These modules import only each other and `support`. The crate exports them at shorter paths.
+
+pub mod claim;
+pub(crate) mod departure;
+pub(crate) mod drain;
+pub(crate) mod envelope;
+pub(crate) mod error;
+pub mod message;
+pub mod retry;
+pub(crate) mod sink;
+pub(crate) mod source;

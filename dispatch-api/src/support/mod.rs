@@ -1,0 +1,9 @@
+//! Building blocks that know nothing about messages.
+
+pub(crate) mod adaptive;
+pub(crate) mod encoding;
+pub(crate) mod rate_limit;
+pub(crate) mod rate_limited_log;
+pub(crate) mod runtime;
+pub(crate) mod stop;
+pub(crate) mod watchdog;
