@@ -1,7 +1,7 @@
 //! Turns the response to a batch request into exactly one result for each entry.
 
 use crate::contract::error::{Outcome, SinkError};
-use crate::contract::sink::Receipt;
+use crate::contract::receipt::Receipt;
 
 /// The result of one delivery.
 pub type Answer = Result<Receipt, SinkError>;

@@ -15,7 +15,7 @@ use super::health::ConsumerHealth;
 use super::intake::Next;
 use super::outage::{Outage, is_lasting};
 use super::settings::{ConsumerReport, ConsumerSettings};
-use crate::contract::sink::catch_recorder_panic;
+use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::error::SourceError;
 use crate::contract::source::{Source, Subscription, SubscriptionPlan};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use metrics::{Label, SharedString, counter, describe_counter};
 
-use crate::contract::sink::catch_recorder_panic;
+use crate::contract::panics::catch_recorder_panic;
 
 /// Records the metrics of one consumer group. Every metric has the labels
 /// `messaging_destination_name` and `messaging_consumer_group_name`.

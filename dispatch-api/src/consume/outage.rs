@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::handler::Observer;
 use super::settings::ConsumerSettings;
 use crate::contract::error::ErrorClass;
+use crate::contract::panics::catch_recorder_panic;
 use crate::contract::retry::exponential;
-use crate::contract::sink::catch_recorder_panic;
 use crate::contract::source::error::SourceError;
 
 /// Multiplies the first backoff after an error that an operator has to correct.

@@ -15,7 +15,7 @@ use super::broker::Broker;
 use super::handler::{Handler, Observer};
 use super::log::log_drop;
 use super::settings::ConsumerSettings;
-use crate::contract::sink::catch_recorder_panic;
+use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::{Delivery, Received, Settlement};
 use crate::contract::source::error::{SettleError, SourceError};
 

@@ -4,10 +4,15 @@
 
 pub mod claim;
 pub(crate) mod departure;
+pub(crate) mod description;
+pub(crate) mod diagnosis;
 pub(crate) mod drain;
 pub(crate) mod envelope;
 pub(crate) mod error;
+pub(crate) mod guarantees;
 pub mod message;
+pub(crate) mod panics;
+pub(crate) mod receipt;
 pub mod retry;
 pub(crate) mod sink;
 pub(crate) mod source;

@@ -21,7 +21,7 @@ use super::run::Run;
 use super::scheduler::{DestinationId, Windows};
 use crate::contract::drain::DrainReport;
 use crate::contract::error::ErrorChain;
-use crate::contract::sink::Ordering;
+use crate::contract::guarantees::Ordering;
 use crate::routes::{DeliveryOptions, RouteSnapshot, TenantRoutes, telemetry};
 use crate::support::rate_limited_log::RateLimitedLog;
 

@@ -20,7 +20,7 @@ use super::scheduler::{
 };
 use crate::contract::drain::DrainReport;
 use crate::contract::error::{Outcome, SinkError};
-use crate::contract::sink::{ConcurrencyLimit, Guarantees, Ordering};
+use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
 use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, Target, TenantRoutes, UNROUTED};
 use crate::support::encoding::Fingerprint;
 

@@ -18,7 +18,7 @@ use super::scheduler;
 use super::settings::DispatchSettings;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
-use crate::contract::sink::Receipt;
+use crate::contract::receipt::Receipt;
 use crate::routes::{Address, DeliveryOptions, OrderingKey, RouteSnapshot};
 
 /// An error from an outbox's store. The dispatcher logs it and retries after a delay.

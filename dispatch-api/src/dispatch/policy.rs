@@ -12,8 +12,8 @@ use super::clock::{Reading, RetryClock};
 use super::outbox::{DueDelivery, End, Ended, Tries};
 use super::scheduler::{Evidence, MAX_DELAY, MIN_DELAY, Opened, Throttle, Verdict};
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::receipt::Receipt;
 use crate::contract::retry::{Draw, RETRY_AFTER_CEILING};
-use crate::contract::sink::Receipt;
 use crate::routes::{Reroute, TenantRoutes, UNROUTED, route_removed};
 
 /// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).

@@ -17,8 +17,10 @@ use crate::contract::claim::{ClaimCheck, ClaimRef};
 use crate::contract::drain::{DrainReport, InFlight};
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{Outcome, SinkError};
+use crate::contract::guarantees::Ordering;
 use crate::contract::message::context::DeliveryContext;
-use crate::contract::sink::{Ordering, Receipt, Sink};
+use crate::contract::receipt::Receipt;
+use crate::contract::sink::Sink;
 use crate::plugin::intercept::{InterceptedSink, Interceptor};
 use crate::plugin::services::HostServices;
 

@@ -10,12 +10,15 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::parts::declare_wrapped;
+use crate::contract::description::Description;
+use crate::contract::diagnosis::Diagnosis;
 use crate::contract::drain::DrainReport;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
+use crate::contract::guarantees::{ConcurrencyLimit, Guarantees};
 use crate::contract::message::context::DeliveryContext;
-use crate::contract::sink::diagnosis::Diagnosis;
-use crate::contract::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
+use crate::contract::receipt::Receipt;
+use crate::contract::sink::Sink;
 
 /// The behavior that an [`InterceptedSink`] adds to its inner sink.
 ///

@@ -50,10 +50,10 @@ pub use self::schema::{OptionsSchema, REDACTED};
 pub use self::services::{Clock, Extension, HostServices, Pool};
 pub use self::sink_core::SinkCore;
 pub use self::template::{Piece, Template};
+pub use crate::contract::description::Description;
+pub use crate::contract::diagnosis::{CheckStatus, Diagnosis};
 pub use crate::contract::drain::{DrainReport, InFlight, InFlightGuard};
 pub use crate::contract::error::ErrorChain;
-pub use crate::contract::sink::diagnosis::{CheckStatus, Diagnosis};
-pub use crate::contract::sink::{
-    ConcurrencyLimit, Description, Guarantees, Ordering, catch_recorder_panic,
-};
+pub use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
+pub use crate::contract::panics::catch_recorder_panic;
 pub use crate::support::rate_limited_log::RateLimitedLog;

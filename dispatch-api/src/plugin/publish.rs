@@ -22,16 +22,18 @@ use tracing::{Instrument as _, Span};
 
 use self::window::Window;
 use crate::contract::departure::Departure;
+use crate::contract::description::Description;
 use crate::contract::drain::DrainReport;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
 use crate::contract::message::additions::invalid_attribute;
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
+use crate::contract::panics::catch_recorder_panic;
+use crate::contract::receipt::Receipt;
 use crate::contract::retry::throttle_after;
-use crate::contract::sink::{
-    ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
-};
+use crate::contract::sink::Sink;
 use crate::plugin::Diagnosis;
 use crate::plugin::format::WithFormat;
 use crate::plugin::options::{Problems, read_options};

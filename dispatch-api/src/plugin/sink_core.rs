@@ -10,8 +10,10 @@ use super::services::HostServices;
 use crate::contract::drain::InFlight;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
+use crate::contract::guarantees::Guarantees;
 use crate::contract::message::context::DeliveryContext;
-use crate::contract::sink::{Guarantees, Receipt, Sink};
+use crate::contract::receipt::Receipt;
+use crate::contract::sink::Sink;
 
 /// The common part of a sink that implements [`Sink`] directly. Clones share their state.
 ///

@@ -15,8 +15,9 @@ use super::{NamedSink, Routed, Selection, SinkGuard, TenantRoutes};
 use crate::contract::drain::InFlightGuard;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, SinkError};
+use crate::contract::guarantees::Ordering;
 use crate::contract::message::context::DeliveryContext;
-use crate::contract::sink::{Ordering, Receipt};
+use crate::contract::receipt::Receipt;
 use crate::support::encoding::Fingerprint;
 
 /// The result of one attempt at each sink of a route.

@@ -16,8 +16,10 @@ use super::lifetime::{Lifetime, Use};
 use crate::contract::drain::{DrainReport, InFlight};
 use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
+use crate::contract::guarantees::Guarantees;
 use crate::contract::message::context::DeliveryContext;
-use crate::contract::sink::{Guarantees, Receipt, Sink};
+use crate::contract::receipt::Receipt;
+use crate::contract::sink::Sink;
 use crate::plugin::parts::declare_sink;
 use crate::plugin::registry::{BuildError, BuiltSink};
 

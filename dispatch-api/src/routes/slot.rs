@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 use super::lifetime::{Lifetime, Use};
 use super::per_tenant::PerTenant;
 use super::shards::hash_of;
-use crate::contract::sink::{Ordering, Sink};
+use crate::contract::guarantees::Ordering;
+use crate::contract::sink::Sink;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, Rebuild, SinkKey};
 use crate::support::encoding::Fingerprint;
 

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use metrics::{Counter, counter, gauge};
 
 use crate::contract::error::{ErrorClass, SinkError};
-use crate::contract::sink::catch_recorder_panic;
+use crate::contract::panics::catch_recorder_panic;
 
 /// The label that replaces a sink, tenant or error code once one of the limits below is reached.
 const OTHER: &str = "other";

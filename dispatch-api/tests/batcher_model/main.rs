@@ -38,8 +38,10 @@ mod contract {
         pub(crate) use dispatch_api::__private::is_deferral;
         pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
     }
-    pub(crate) mod sink {
+    pub(crate) mod receipt {
         pub(crate) use dispatch_api::Receipt;
+    }
+    pub(crate) mod panics {
         pub(crate) use dispatch_api::plugin::catch_recorder_panic;
     }
 }

@@ -11,9 +11,11 @@ use bytes::Bytes;
 
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
+use crate::contract::guarantees::Ordering;
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::message::{Content, Message};
-use crate::contract::sink::{Ordering, Receipt, Sink};
+use crate::contract::receipt::Receipt;
+use crate::contract::sink::Sink;
 
 /// The allowance for bytes that a sink adds to a message, such as a key and attribute framing.
 const FRAMING_BYTES: usize = 1_024;
