@@ -5,18 +5,20 @@
 //! is its *head*. The lane of an ordering key is *locked* while a request with its entries is in
 //! flight. An entry is *unanswered* from its admission until it has a result.
 
+mod forming;
+mod limit;
+mod listing;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use foldhash::fast::RandomState;
-
 use tokio::time::Instant;
 
 use super::feedback::{Feedback, LastTimeout};
 use super::settings::{BatchSettings, FlushReason, QueueFull};
 use crate::contract::departure::BatchLimit;
-use crate::support::adaptive::{AdaptiveLimit, INITIAL_LIMIT, Sample};
+use crate::support::adaptive::AdaptiveLimit;
 
 /// A map with a fast hasher, because each entry is looked up about a dozen times. The seed is
 /// random, and outsiders cannot observe the timing in order to construct collisions.
@@ -121,13 +123,6 @@ pub(super) struct Load {
     pub(super) entries: usize,
     pub(super) bytes: usize,
 }
-
-/// The concurrency limit is reported as reached for this long after a full batch had to wait.
-const LIMIT_MEMORY: Duration = Duration::from_secs(1);
-
-/// The number of stale tenants that `Queue::turns` may hold, in addition to one for each tenant
-/// with a listed lane.
-const MAX_STALE_TURNS: usize = 64;
 
 /// The queue of one destination.
 ///
@@ -268,17 +263,6 @@ impl<T> Queue<T> {
         self.requests < self.limit() && (self.ready.entries == 1 || self.is_full())
     }
 
-    fn initial_limit(&self) -> usize {
-        self.settings.max_inflight.get().max(INITIAL_LIMIT)
-    }
-
-    fn limit(&self) -> usize {
-        match &self.adaptive {
-            Some(adaptive) => adaptive.limit(),
-            None => self.settings.max_inflight.get(),
-        }
-    }
-
     /// Returns the later of two times: when the waiting entry was admitted, and when a request of
     /// its lane last succeeded. A direct entry's timeout counts from that time.
     pub(super) fn last_progress(&self, ticket: &Ticket) -> Option<Instant> {
@@ -319,17 +303,6 @@ impl<T> Queue<T> {
         self.settle(&waiting.tenant, waiting.bytes);
         self.prune_turns();
         Some(waiting.entry)
-    }
-
-    /// Removes the stale tenants from `turns` once they are the majority, so that `turns` stays
-    /// bounded. Forming a batch removes stale tenants too, but if all callers cancel their entries,
-    /// no batch is ever formed.
-    fn prune_turns(&mut self) {
-        if self.turns.len() > 2 * self.tenants.len() + MAX_STALE_TURNS {
-            let tenants = &self.tenants;
-            self.turns.retain(|tenant| tenants.contains_key(tenant));
-            self.in_turns.retain(|tenant| tenants.contains_key(tenant));
-        }
     }
 
     /// Returns a batch if one is due and may be sent, and otherwise how long to wait.
@@ -403,55 +376,6 @@ impl<T> Queue<T> {
         }
     }
 
-    fn free_slot(&mut self, reserved: &Reserved, feedback: Feedback, now: Instant) {
-        let is_limit_reached = self.requests >= self.limit() && self.is_full();
-        if is_limit_reached {
-            self.limit_reached_at = Some(now);
-        }
-
-        let (initial, has_backlog, bytes) = (self.initial_limit(), self.is_full(), reserved.bytes);
-        if let Some(adaptive) = &mut self.adaptive {
-            if is_limit_reached {
-                adaptive.reached();
-            }
-
-            let sample = |departed| Sample {
-                departed,
-                in_flight: reserved.in_flight,
-            };
-            match feedback {
-                Feedback::Succeeded { departed } => {
-                    if let Some(timeout) = self.last_timeout {
-                        adaptive.recover(match timeout.is_past(now) && !has_backlog {
-                            true => f64::INFINITY,
-                            false => timeout.requests_in_time(bytes, now - departed),
-                        });
-                    }
-                    adaptive.succeeded(sample(departed), now);
-                }
-                // A slow uplink may carry only one request within the timeout.
-                Feedback::TimedOut { departed } => {
-                    let at = now;
-                    self.last_timeout = Some(LastTimeout {
-                        departed,
-                        at,
-                        bytes,
-                    });
-                    adaptive.overloaded(sample(departed), 1, now);
-                }
-                // Light traffic never raises the limit, so the limit must not fall so low that one
-                // slow request blocks the others.
-                Feedback::Throttled { departed } => {
-                    adaptive.overloaded(sample(departed), INITIAL_LIMIT, now);
-                }
-                Feedback::Failed { departed } => adaptive.failed(sample(departed), initial, now),
-                Feedback::Nothing => {}
-            }
-        }
-
-        self.requests -= 1;
-    }
-
     /// Replaces the settings, and returns the previous ones.
     pub(super) fn reconfigure(&mut self, settings: BatchSettings) -> BatchSettings {
         std::mem::replace(&mut self.settings, settings)
@@ -507,221 +431,6 @@ impl<T> Queue<T> {
             || self.ready.bytes >= self.settings.max_bytes
     }
 
-    /// Takes entries from the tenants round-robin, each tenant's oldest first, until the batch is
-    /// full or the next entry does not fit.
-    ///
-    /// A tenant's turn takes as many entries of one ordering key as fit. A request locks every key
-    /// in it, so taking one entry from each key would leave nothing for the other request slots.
-    fn form_batch(
-        &mut self,
-        reason: FlushReason,
-        now: Instant,
-        filter: impl Fn(T) -> Option<T>,
-    ) -> Batch<T> {
-        let mut entries = Vec::with_capacity(self.settings.max_entries.get());
-        let (mut bytes, mut oldest) = (0, None::<Instant>);
-        let mut reserved = Reserved::default();
-        reserved.tenants.reserve(entries.capacity());
-        let mut unfinished = None;
-
-        while entries.len() < self.settings.max_entries.get()
-            && let Some((tenant, key)) = unfinished.take().or_else(|| self.next_turn())
-        {
-            let size = self.head(&key).bytes;
-            if !entries.is_empty() && bytes + size > self.settings.max_bytes {
-                // The entry does not fit. Put its tenant first in the round-robin order for the
-                // next batch, unless the tenant has just had a turn and is already queued again.
-                if self.in_turns.insert(Arc::clone(&tenant)) {
-                    self.turns.push_front(tenant);
-                }
-                break;
-            }
-
-            let waiting = self.take_head(&key);
-            let Some(entry) = filter(waiting.entry) else {
-                self.settle(&tenant, size);
-                if !reserved.lanes.contains(&key) {
-                    self.forget_if_empty(&key);
-                }
-                self.enqueue_turn(tenant);
-                continue;
-            };
-
-            bytes += size;
-            oldest = Some(oldest.map_or(waiting.admitted_at, |at| at.min(waiting.admitted_at)));
-            entries.push(entry);
-            reserved.tenants.push(waiting.tenant);
-
-            if matches!(key, LaneKey::Ordered(_)) && self.has_head_of(&key, &tenant) {
-                unfinished = Some((Arc::clone(&tenant), key.clone()));
-            }
-            match &key {
-                // An ordered lane is kept until the request finishes, even if it is empty.
-                LaneKey::Ordered(_) if reserved.lanes.contains(&key) => {}
-                LaneKey::Ordered(_) => reserved.lanes.push(key),
-                LaneKey::Unordered(_) | LaneKey::Single(_) => self.forget_if_empty(&key),
-            }
-            self.enqueue_turn(tenant);
-        }
-
-        reserved.bytes = bytes;
-        // Lock the lanes only now, so that the loop can take several entries from one lane.
-        for key in &reserved.lanes {
-            self.lock(key);
-        }
-
-        self.requests += 1;
-        self.last_batch_at = Some(now);
-        reserved.in_flight = self.requests;
-        Batch {
-            limit: self.batch_limit(now),
-            entries,
-            bytes,
-            reason,
-            oldest: oldest.unwrap_or(now),
-            reserved,
-        }
-    }
-
-    fn form_direct(&mut self, key: LaneKey, now: Instant) -> Batch<T> {
-        let waiting = self.take_head(&key);
-        self.lock(&key);
-        let progress = self.lanes.get(&key).and_then(|lane| lane.succeeded_at);
-        Batch {
-            limit: self.batch_limit(now),
-            entries: vec![waiting.entry],
-            bytes: waiting.bytes,
-            reason: FlushReason::Direct,
-            oldest: progress.map_or(waiting.admitted_at, |at| at.max(waiting.admitted_at)),
-            reserved: Reserved {
-                lanes: vec![key],
-                tenants: vec![waiting.tenant],
-                bytes: waiting.bytes,
-                in_flight: self.requests,
-                is_direct: true,
-            },
-        }
-    }
-
-    fn batch_limit(&self, now: Instant) -> BatchLimit {
-        BatchLimit {
-            limit: self.limit(),
-            is_adaptive: self.adaptive.is_some(),
-            is_reached: self
-                .limit_reached_at
-                .is_some_and(|at| now - at < LIMIT_MEMORY),
-        }
-    }
-
-    /// Removes the next tenant from the round-robin order, and returns it and its lane with the
-    /// oldest head.
-    fn next_turn(&mut self) -> Option<(Arc<str>, LaneKey)> {
-        loop {
-            let tenant = self.turns.pop_front()?;
-            self.in_turns.remove(&tenant);
-            if let Some(lanes) = self.tenants.get(&tenant)
-                && let Some((_, key)) = lanes.first_key_value()
-            {
-                return Some((tenant, key.clone()));
-            }
-        }
-    }
-
-    fn enqueue_turn(&mut self, tenant: Arc<str>) {
-        if self.tenants.contains_key(&tenant) && self.in_turns.insert(Arc::clone(&tenant)) {
-            self.turns.push_back(tenant);
-        }
-    }
-
-    fn has_head_of(&self, key: &LaneKey, tenant: &Arc<str>) -> bool {
-        let head = self.lanes.get(key).and_then(|lane| lane.waiting.front());
-        head.is_some_and(|head| head.tenant == *tenant && !head.is_direct)
-    }
-
-    /// The oldest entry of a listed lane.
-    fn head(&self, key: &LaneKey) -> &Waiting<T> {
-        self.lanes
-            .get(key)
-            .and_then(|lane| lane.waiting.front())
-            .expect("a listed lane is not empty")
-    }
-
-    fn take_head(&mut self, key: &LaneKey) -> Waiting<T> {
-        let lane = self.lanes.get_mut(key).expect("a listed lane exists");
-        let waiting = lane
-            .waiting
-            .pop_front()
-            .expect("a listed lane is not empty");
-
-        lane.bytes -= waiting.bytes;
-        self.ready.entries -= 1;
-        self.ready.bytes -= waiting.bytes;
-        // In the other order, the tenant's index would be freed and allocated for each entry.
-        self.list(key);
-        self.unlist_head(waiting.number, &waiting.tenant);
-        waiting
-    }
-
-    /// Keeps a lane's entries from being sent until its request has finished.
-    fn lock(&mut self, key: &LaneKey) {
-        self.unlist(key);
-        if let Some(lane) = self.lanes.get_mut(key) {
-            lane.locked = true;
-            self.ready.entries -= lane.waiting.len();
-            self.ready.bytes -= lane.bytes;
-        }
-    }
-
-    /// Lists a lane by its head, if it has one and is not locked.
-    fn list(&mut self, key: &LaneKey) {
-        let Some(lane) = self.lanes.get(key).filter(|lane| !lane.locked) else {
-            return;
-        };
-        let Some(head) = lane.waiting.front() else {
-            return;
-        };
-
-        if head.is_direct {
-            self.direct_heads.insert(head.number, key.clone());
-            return;
-        }
-
-        let (number, tenant) = (head.number, Arc::clone(&head.tenant));
-        self.heads.insert(number, key.clone());
-        self.tenants
-            .entry(Arc::clone(&tenant))
-            .or_default()
-            .insert(number, key.clone());
-        self.enqueue_turn(tenant);
-    }
-
-    fn unlist(&mut self, key: &LaneKey) {
-        if let Some(head) = self.lanes.get(key).and_then(|lane| lane.waiting.front()) {
-            self.unlist_head(head.number, &Arc::clone(&head.tenant));
-        }
-    }
-
-    fn unlist_head(&mut self, number: u64, tenant: &str) {
-        self.direct_heads.remove(&number);
-        self.heads.remove(&number);
-        if let Some(lanes) = self.tenants.get_mut(tenant) {
-            lanes.remove(&number);
-            if lanes.is_empty() {
-                self.tenants.remove(tenant);
-            }
-        }
-    }
-
-    fn forget_if_empty(&mut self, key: &LaneKey) {
-        if self
-            .lanes
-            .get(key)
-            .is_some_and(|lane| lane.waiting.is_empty() && !lane.locked)
-        {
-            self.lanes.remove(key);
-        }
-    }
-
     /// Removes one entry of a tenant from the counts of unanswered entries.
     fn settle(&mut self, tenant: &Arc<str>, bytes: usize) {
         self.unanswered.entries -= 1;
@@ -731,92 +440,6 @@ impl<T> Queue<T> {
             if *count == 0 {
                 self.unanswered_by_tenant.remove(tenant);
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Sends one entry at `departed`, and reports the result of its request after `millis`.
-    fn request(
-        queue: &mut Queue<()>,
-        bytes: usize,
-        departed: Instant,
-        millis: u64,
-        feedback: Feedback,
-    ) {
-        let arrival = Arrival {
-            tenant: "".into(),
-            ordering_key: None,
-            bytes,
-            is_direct: false,
-            entry: (),
-        };
-        queue.admit(arrival, departed).unwrap();
-        queue.flush();
-        if let Next::Send(batch) = queue.next(departed, Some) {
-            queue.answered(
-                batch.reserved,
-                feedback,
-                departed + Duration::from_millis(millis),
-            );
-        }
-    }
-
-    #[test]
-    fn a_success_restores_the_limit_after_an_outage_but_not_on_a_slow_uplink() {
-        for (bytes, second, millis, limit) in [
-            (100_000, 11, 20, 8),
-            (100_000, 11, 800, 3),
-            (100, 11, 20, 1),
-            (100, 20, 2_000, 8),
-        ] {
-            let mut queue = Queue::new(BatchSettings {
-                adaptive_inflight: true,
-                ..BatchSettings::default()
-            });
-            let start = Instant::now();
-            for departed in [start, start + Duration::from_secs(5)] {
-                request(
-                    &mut queue,
-                    100_000,
-                    departed,
-                    5_000,
-                    Feedback::TimedOut { departed },
-                );
-            }
-            assert_eq!(queue.limit(), 1);
-
-            let departed = start + Duration::from_secs(second);
-            request(
-                &mut queue,
-                bytes,
-                departed,
-                millis,
-                Feedback::Succeeded { departed },
-            );
-            assert_eq!(queue.limit(), limit, "{bytes} bytes in {millis} ms");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn cancelled_entries_do_not_accumulate_stale_turns() {
-        let mut queue = Queue::new(BatchSettings::default());
-        let now = Instant::now();
-        for number in 0..10_000 {
-            let arrival = Arrival {
-                tenant: format!("tenant-{number}").into(),
-                ordering_key: None,
-                bytes: 1,
-                is_direct: false,
-                entry: number,
-            };
-            let ticket = queue.admit(arrival, now).expect("there is room");
-            assert_eq!(queue.cancel(&ticket), Some(number));
-            assert!(queue.turns.len() <= MAX_STALE_TURNS + 1, "{number}");
-            assert_eq!(queue.in_turns.len(), queue.turns.len());
         }
     }
 }
