@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub use self::entry::{BatchEntry, BatchSender, Flush};
-use self::queue::{Arrival, Ticket};
+use self::queue::{Arrival, EntryId};
 pub use self::reply::{Answer, BatchReply};
 pub use self::settings::{BatchSettings, FlushReason, QueueFull};
 use self::state::{Caller, Shared, Slot, Worker, stopped};
@@ -98,10 +98,10 @@ impl<S: BatchSender> Batcher<S> {
     ) -> Answer {
         let (deadline, direct_timeout) = (entry.deadline, entry.direct_timeout);
         let (reply, mut answer) = oneshot::channel();
-        let ticket = self.admit(entry, reply)?.map_err(full)?;
+        let id = self.admit(entry, reply)?.map_err(full)?;
         let mut pending = CancelOnDrop {
             shared: &self.shared,
-            ticket: Some(ticket),
+            id: Some(id),
         };
 
         // A direct entry's timeout restarts whenever a request of its ordering key succeeds, so
@@ -126,7 +126,7 @@ impl<S: BatchSender> Batcher<S> {
 
         match answered {
             Some(answer) => {
-                pending.ticket = None;
+                pending.id = None;
                 answer.unwrap_or_else(|_| Err(stopped()))
             }
             None if pending.cancel() => Err(SinkError::transient(
@@ -149,7 +149,7 @@ impl<S: BatchSender> Batcher<S> {
         &self,
         entry: BatchEntry<S::Entry>,
         reply: oneshot::Sender<Answer>,
-    ) -> Result<Result<Ticket, QueueFull>, SinkError> {
+    ) -> Result<Result<EntryId, QueueFull>, SinkError> {
         let (runtime, is_direct) = (current_runtime(), entry.direct_timeout.is_some());
         let arrival = Arrival {
             tenant: entry.tenant,
@@ -171,15 +171,15 @@ impl<S: BatchSender> Batcher<S> {
             return Err(closed());
         }
 
-        let ticket = match state.queue.admit(arrival, now()) {
-            Ok(ticket) => ticket,
+        let id = match state.queue.admit(arrival, now()) {
+            Ok(id) => id,
             Err(full) => return Ok(Err(full)),
         };
 
         if let Some(worker) = state.worker(runtime) {
             // Wake the worker to report the load, so that the gauges follow a queue that only
             // grows.
-            let is_report_due = ticket.number().is_multiple_of(LOAD_REPORTED_EVERY);
+            let is_report_due = id.number().is_multiple_of(LOAD_REPORTED_EVERY);
             // With several runtimes, the worker that an earlier entry woke may not be running.
             let has_peers = state.workers.len() > 1;
             if is_direct || is_report_due || has_peers || state.queue.should_wake_worker() {
@@ -202,7 +202,7 @@ impl<S: BatchSender> Batcher<S> {
             worker::start(Arc::clone(&self.shared), worker);
         }
 
-        Ok(Ok(ticket))
+        Ok(Ok(id))
     }
 
     /// Replaces the settings, and returns the previous ones. Entries that are already admitted are
@@ -296,26 +296,23 @@ impl<S: BatchSender> fmt::Debug for Batcher<S> {
 /// Removes an entry from the queue when its caller's future is dropped.
 struct CancelOnDrop<'a, S: BatchSender> {
     shared: &'a Shared<S>,
-    ticket: Option<Ticket>,
+    id: Option<EntryId>,
 }
 
 impl<S: BatchSender> CancelOnDrop<'_, S> {
     /// Returns the time from which a direct entry's timeout counts, or `None` once the entry has
     /// left the queue.
     fn last_progress(&self) -> Option<Instant> {
-        self.shared
-            .state()
-            .queue
-            .last_progress(self.ticket.as_ref()?)
+        self.shared.state().queue.last_progress(self.id.as_ref()?)
     }
 
     /// Removes the entry if it is still queued, and returns whether it was. Batches are formed
     /// under the same lock, so a cancelled entry is never sent.
     fn cancel(&mut self) -> bool {
-        let Some(ticket) = self.ticket.take() else {
+        let Some(id) = self.id.take() else {
             return false;
         };
-        let cancelled = self.shared.update(|state| state.queue.cancel(&ticket));
+        let cancelled = self.shared.update(|state| state.queue.cancel(&id));
         cancelled.is_some()
     }
 }

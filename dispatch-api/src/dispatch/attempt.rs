@@ -67,14 +67,14 @@ impl Environment {
 }
 
 /// A link in the chain that makes the attempts of a pipelined key call the sink in order. If it is
-/// dropped before [`Turn::pass`], all later attempts of the chain end without being sent.
+/// dropped before [`ChainLink::pass`], all later attempts of the chain end without being sent.
 #[derive(Default)]
-pub(super) struct Turn {
+pub(super) struct ChainLink {
     pub(super) previous: Option<oneshot::Receiver<()>>,
     pub(super) next: Option<oneshot::Sender<()>>,
 }
 
-impl Turn {
+impl ChainLink {
     /// Waits until the previous attempt allows this attempt to call the sink. Returns `false` if
     /// the previous attempt ended without allowing it.
     async fn wait(&mut self) -> bool {
@@ -126,7 +126,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) async fn run<K>(self, delivery: &DueDelivery<K>, mut turn: Turn) -> Attempted {
+    pub(super) async fn run<K>(self, delivery: &DueDelivery<K>, mut turn: ChainLink) -> Attempted {
         let Environment {
             services, settings, ..
         } = &*self.environment;
@@ -189,7 +189,7 @@ impl Attempt {
         &self,
         envelope: &Envelope,
         ctx: DeliveryContext,
-        turn: &mut Turn,
+        turn: &mut ChainLink,
         place: Option<&mut Place<'_>>,
         overflow: &mut Overflow,
     ) -> Attempted {

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-use super::attempt::{Attempt, Attempted, Environment, Request, Turn};
+use super::attempt::{Attempt, Attempted, ChainLink, Environment, Request};
 use super::log::FailureLog;
 use super::moves::Moves;
 use super::outbox::{Claim, DueDelivery, End, Ended, delivery_identity};
@@ -278,14 +278,14 @@ impl<K: Send + Sync + 'static> Executor<K> {
         })
     }
 
-    fn join_pipeline(&mut self, permit: &Permit) -> Turn {
+    fn join_pipeline(&mut self, permit: &Permit) -> ChainLink {
         let Some(id) = PipelineId::of(permit) else {
-            return Turn::default();
+            return ChainLink::default();
         };
         let (next, tail) = oneshot::channel();
         let pipeline = self.pipelines.entry(id).or_default();
         pipeline.running += 1;
-        Turn {
+        ChainLink {
             previous: pipeline.tail.replace(tail),
             next: Some(next),
         }

@@ -13,7 +13,7 @@ use super::run::{Release, RunId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 
 /// A delivery's position in its queue: its due time, then its number in the order of acceptance.
-type Place = (Instant, u64);
+type Position = (Instant, u64);
 
 /// An in-memory [`Outbox`], for tests and for hooks that are persisted elsewhere.
 ///
@@ -33,7 +33,7 @@ struct Shared {
 struct State {
     /// The unclaimed deliveries, by sink and tenant.
     queues: BTreeMap<(Arc<str>, Option<String>), Queue>,
-    claimed: HashMap<(Arc<str>, Place), Claimed>,
+    claimed: HashMap<(Arc<str>, Position), Claimed>,
     strict: StrictKeys,
     /// For each hook that still has deliveries, the hook's sinks and the number of its remaining
     /// deliveries.
@@ -44,36 +44,36 @@ struct State {
     /// The last claim saw every delivery that was due by this time, so `wait` looks only for later
     /// ones.
     seen: Option<Instant>,
-    dead: Vec<Ended<Place>>,
+    dead: Vec<Ended<Position>>,
 }
 
 #[derive(Debug)]
 struct Claimed {
     run: Option<RunId>,
-    delivery: DueDelivery<Place>,
+    delivery: DueDelivery<Position>,
 }
 
 #[derive(Debug)]
 struct Queue {
-    waiting: BTreeMap<Place, DueDelivery<Place>>,
+    waiting: BTreeMap<Position, DueDelivery<Position>>,
     /// The positions of the deliveries that were never attempted.
-    untried: BTreeSet<Place>,
+    untried: BTreeSet<Position>,
     /// The value of `State::handed_out` when this queue was last served. The queue with the lowest
     /// value is served first.
     turn: u64,
 }
 
 impl Queue {
-    fn first(&self) -> Option<Place> {
+    fn first(&self) -> Option<Position> {
         self.waiting.keys().next().copied()
     }
 
     /// The last due delivery that was never tried.
-    fn newest(&self, now: Instant) -> Option<Place> {
+    fn newest(&self, now: Instant) -> Option<Position> {
         self.untried.range(..=(now, u64::MAX)).next_back().copied()
     }
 
-    fn remove(&mut self, place: Place) -> Option<DueDelivery<Place>> {
+    fn remove(&mut self, place: Position) -> Option<DueDelivery<Position>> {
         self.untried.remove(&place);
         self.waiting.remove(&place)
     }
@@ -86,7 +86,7 @@ struct StrictKeys {
     /// The key of each head, by sink and acceptance number.
     heads: HashMap<(Arc<str>, u64), StrictKey>,
     /// The deliveries behind each head, by acceptance number.
-    blocked: HashMap<StrictKey, BTreeMap<u64, DueDelivery<Place>>>,
+    blocked: HashMap<StrictKey, BTreeMap<u64, DueDelivery<Position>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -100,9 +100,9 @@ impl StrictKeys {
     /// Returns the delivery if it may be claimed, and otherwise stores it behind its key's head.
     fn admit(
         &mut self,
-        due: DueDelivery<Place>,
-        claim: &Claim<Place>,
-    ) -> Option<DueDelivery<Place>> {
+        due: DueDelivery<Position>,
+        claim: &Claim<Position>,
+    ) -> Option<DueDelivery<Position>> {
         let Some(key) = claim.strict_key(&due.sink, &due.envelope) else {
             return Some(due);
         };
@@ -128,7 +128,7 @@ impl StrictKeys {
 
     /// Advances the ordering key of a delivery that has ended, and returns the key's new head, if
     /// it has one.
-    fn advance(&mut self, ended: &DueDelivery<Place>) -> Option<DueDelivery<Place>> {
+    fn advance(&mut self, ended: &DueDelivery<Position>) -> Option<DueDelivery<Position>> {
         let key = self.heads.remove(&(Arc::clone(&ended.sink), ended.key.1))?;
         let Some((number, next)) = self.blocked.get_mut(&key)?.pop_first() else {
             self.blocked.remove(&key);
@@ -201,14 +201,14 @@ impl Release for Shared {
 }
 
 impl State {
-    fn add(&mut self, envelope: &Envelope, sink: Arc<str>, place: Place) {
+    fn add(&mut self, envelope: &Envelope, sink: Arc<str>, place: Position) {
         let (sinks, left) = self.hooks.entry(envelope.id()).or_default();
         sinks.push(Arc::clone(&sink));
         *left += 1;
         self.insert(DueDelivery::new(place, envelope.clone(), sink));
     }
 
-    fn insert(&mut self, due: DueDelivery<Place>) {
+    fn insert(&mut self, due: DueDelivery<Position>) {
         // The last claim did not see this delivery, so `wait` must not skip it.
         self.seen = self.seen.filter(|seen| *seen < due.key.0);
         let tenant = due.envelope.tenant_id().map(str::to_owned);
@@ -224,7 +224,7 @@ impl State {
         queue.waiting.insert(due.key, due);
     }
 
-    fn settle(&mut self, ended: &Ended<Place>) {
+    fn settle(&mut self, ended: &Ended<Position>) {
         let delivery = &ended.delivery;
         let id = (Arc::clone(&delivery.sink), delivery.key);
         if self.claimed.remove(&id).is_none() {

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::overflow::Overflow;
-use self::turns::Turns;
+use self::turns::KeyTurns;
 use crate::contract::claim::{ClaimCheck, ClaimRef};
 use crate::contract::drain::{DrainReport, InFlight};
 use crate::contract::envelope::Envelope;
@@ -31,7 +31,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct CheckIn {
     store: Arc<dyn ClaimCheck>,
-    turns: Turns,
+    turns: KeyTurns,
 }
 
 impl CheckIn {
@@ -41,7 +41,7 @@ impl CheckIn {
     pub fn new(services: &HostServices) -> Option<Self> {
         Some(Self {
             store: Arc::clone(services.claim_check()?),
-            turns: Turns::default(),
+            turns: KeyTurns::default(),
         })
     }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
-use self::window::Window;
+use self::window::ByteWindow;
 use crate::contract::departure::Departure;
 use crate::contract::description::Description;
 use crate::contract::drain::DrainReport;
@@ -228,7 +228,7 @@ pub struct ManagedSink<P> {
     core: SinkCore,
     /// Limits the bytes in flight. It is present only if the publisher pipelines its messages, that
     /// is, if it guarantees `Ordering::PerKey`.
-    window: Option<Window>,
+    window: Option<ByteWindow>,
     system: SharedString,
     destination: String,
     /// The metric label of the destination, which is assigned at the first send.
@@ -283,7 +283,7 @@ impl<P: Publish> ManagedSink<P> {
             publish,
             services: services.clone(),
             core: SinkCore::new(services),
-            window: pipelines.then(Window::new),
+            window: pipelines.then(ByteWindow::new),
             // An `Arc` lets all messages share the label instead of copying it.
             system: Arc::<str>::from(description.protocol).into(),
             destination: description.address,

@@ -3,7 +3,7 @@
 //! A sink orders only its own deliveries. After a reload with new services or credentials, the new
 //! sink's deliveries therefore wait for those of the same key that are in flight at the old one.
 //!
-//! The old sink is the new sink's *predecessor*. A delivery takes a `Ticket` for the `Line` of its
+//! The old sink is the new sink's *predecessor*. A delivery takes a `LineTicket` for the `Line` of its
 //! key, and waits until no predecessor has deliveries in that line. The delivery then holds a
 //! `Place` for as long as it is in flight.
 
@@ -26,7 +26,7 @@ use crate::contract::message::context::DeliveryContext;
 use crate::contract::panics::contained;
 use crate::contract::receipt::Receipt;
 use crate::contract::sink::Sink;
-use crate::plugin::check_in::turns::{Turn, Turns};
+use crate::plugin::check_in::turns::{KeyTurn, KeyTurns};
 use crate::plugin::check_in::{DEFAULT_TIMEOUT, holding_for_first_poll};
 use crate::support::encoding::Fingerprint;
 use crate::support::watchdog::contention::Demand;
@@ -45,13 +45,13 @@ struct Key {
 /// queue of deliveries that are waiting for a predecessor.
 #[derive(Default)]
 struct Line {
-    senders: Mutex<Vec<Sender>>,
-    sender_left: Notify,
-    waiting: Turns,
+    sinks: Mutex<Vec<ActiveSink>>,
+    sink_left: Notify,
+    waiting: KeyTurns,
 }
 
 /// A sink with deliveries of one key in flight.
-struct Sender {
+struct ActiveSink {
     sink: Arc<dyn Sink>,
     /// The serial number of the oldest route snapshot that selected this sink for a delivery.
     serial: u64,
@@ -62,7 +62,7 @@ struct Sender {
 }
 
 /// One delivery's reference to the line of its key.
-pub(crate) struct Ticket<'a> {
+pub(crate) struct LineTicket<'a> {
     succession: &'a Succession,
     key: Key,
     /// `None` only during the drop.
@@ -77,7 +77,7 @@ pub(crate) struct Place<'a> {
     sink: &'a Arc<dyn Sink>,
     /// Holds back the key's later deliveries until this delivery has been polled once, which fixes
     /// its position in the sink's order.
-    turn: Option<Turn<'a>>,
+    turn: Option<KeyTurn<'a>>,
     /// `None` only during the drop.
     abandoned: Option<watch::Receiver<()>>,
 }
@@ -108,7 +108,7 @@ impl Succession {
         guard: &'a SinkGuard,
         hook: &Envelope,
         ctx: &DeliveryContext,
-    ) -> Option<Ticket<'a>> {
+    ) -> Option<LineTicket<'a>> {
         let guarantees = guard.guarantees();
         if guarantees.ordering != Ordering::PerKey {
             return None;
@@ -121,7 +121,7 @@ impl Succession {
             ordering_key,
         };
 
-        Some(Ticket {
+        Some(LineTicket {
             succession: self,
             line: Some(Arc::clone(lock(&self.0).entry(key.clone()).or_default())),
             key,
@@ -138,7 +138,7 @@ impl std::fmt::Debug for Succession {
     }
 }
 
-impl Ticket<'_> {
+impl LineTicket<'_> {
     /// Waits until no predecessor of the sink has a delivery of this key in flight. Calls return in
     /// the order of their first polls.
     ///
@@ -166,13 +166,13 @@ impl Ticket<'_> {
         // The turn expires at the deadline and then no longer holds back later deliveries, so this
         // delivery must not start after the deadline.
         while Instant::now() < deadline {
-            let sender_left = line.sender_left.notified();
-            let stalled_at = |sender: &Sender| sender.progress_at.max(began) + self.timeout;
+            let sink_left = line.sink_left.notified();
+            let stalled_at = |sender: &ActiveSink| sender.progress_at.max(began) + self.timeout;
             let wake_at = {
-                let mut senders = lock(&line.senders);
+                let mut sinks = lock(&line.sinks);
                 // Removing a stalled predecessor abandons its deliveries.
-                senders.retain(|it| Instant::now() < stalled_at(it) || !self.follows(it));
-                let predecessors = senders.iter().filter(|it| self.follows(it));
+                sinks.retain(|it| Instant::now() < stalled_at(it) || !self.follows(it));
+                let predecessors = sinks.iter().filter(|it| self.follows(it));
                 predecessors.map(stalled_at).fold(deadline, Instant::min)
             };
 
@@ -180,7 +180,7 @@ impl Ticket<'_> {
                 place.turn = Some(turn);
                 return Ok(place);
             }
-            let _ = timeout_at(wake_at, sender_left).await;
+            let _ = timeout_at(wake_at, sink_left).await;
         }
 
         let text = "the previous sink has not finished the earlier deliveries of this ordering key";
@@ -189,13 +189,13 @@ impl Ticket<'_> {
 
     fn try_enter<'a>(&'a self, line: &'a Line) -> Option<Place<'a>> {
         let (sink, serial) = (self.guard.instance(), self.guard.serial);
-        let mut senders = lock(&line.senders);
-        if let Some(predecessor) = senders.iter().find(|it| self.follows(it)) {
+        let mut sinks = lock(&line.sinks);
+        if let Some(predecessor) = sinks.iter().find(|it| self.follows(it)) {
             predecessor.demand.raise();
             return None;
         }
 
-        let abandoned = match senders.iter_mut().find(|it| Arc::ptr_eq(&it.sink, sink)) {
+        let abandoned = match sinks.iter_mut().find(|it| Arc::ptr_eq(&it.sink, sink)) {
             Some(sender) => {
                 sender.serial = sender.serial.min(serial);
                 sender.demand.hold();
@@ -205,7 +205,7 @@ impl Ticket<'_> {
                 let (deliveries, abandoned) = watch::channel(());
                 let demand = Demand::default();
                 demand.hold();
-                senders.push(Sender {
+                sinks.push(ActiveSink {
                     sink: Arc::clone(sink),
                     serial,
                     progress_at: Instant::now(),
@@ -226,7 +226,7 @@ impl Ticket<'_> {
 
     /// Whether `other` is a predecessor: a different sink that earlier routes selected for the same
     /// destination.
-    fn follows(&self, other: &Sender) -> bool {
+    fn follows(&self, other: &ActiveSink) -> bool {
         let address = |sink: &dyn Sink| sink.describe().map(|to| (to.protocol, to.address));
         let has_its_address =
             || address(&*other.sink).is_some_and(|it| Some(it) == address(&**self.guard));
@@ -237,7 +237,7 @@ impl Ticket<'_> {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for LineTicket<'_> {
     fn drop(&mut self) {
         let mut lines = lock(&self.succession.0);
         // With two references, only the map and this ticket use the line.
@@ -281,21 +281,18 @@ pub(crate) async fn in_place<T>(
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut senders = lock(&self.line.senders);
+        let mut sinks = lock(&self.line.sinks);
         // Drop this delivery's receiver first, so that `is_closed` shows whether it was the last.
         self.abandoned = None;
 
-        let Some(index) = senders
-            .iter()
-            .position(|it| Arc::ptr_eq(&it.sink, self.sink))
-        else {
+        let Some(index) = sinks.iter().position(|it| Arc::ptr_eq(&it.sink, self.sink)) else {
             return;
         };
-        if senders[index].deliveries.is_closed() {
-            senders.swap_remove(index);
-            self.line.sender_left.notify_waiters();
+        if sinks[index].deliveries.is_closed() {
+            sinks.swap_remove(index);
+            self.line.sink_left.notify_waiters();
         } else {
-            senders[index].progress_at = Instant::now();
+            sinks[index].progress_at = Instant::now();
         }
     }
 }

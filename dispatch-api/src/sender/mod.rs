@@ -266,7 +266,7 @@ impl Shared {
         let create = || Ok::<_, Infallible>(Tenant::default());
         let Ok(tenant) = self.tenants.get_or_try_create(tenant, create);
         let group_at = |sink: &SinkCapacity| self.target.former_group(sink, sending);
-        let (place, mut first_turn) = tenant.join(&selected.destinations, group_at);
+        let (membership, mut first_turn) = tenant.join(&selected.destinations, group_at);
 
         let mut last_error = None;
         loop {
@@ -275,7 +275,8 @@ impl Shared {
                 None => {
                     selected.release();
                     sending.report_no_sink();
-                    let Ok(turn) = timeout_at(sending.time.deadline, place.turn()).await else {
+                    let Ok(turn) = timeout_at(sending.time.deadline, membership.turn()).await
+                    else {
                         return Err(last_error.unwrap_or_else(timed_out));
                     };
                     selected = self.target.select(sending)?;
@@ -290,7 +291,7 @@ impl Shared {
                 Attempted::Stored(receipt) => return Ok(receipt),
                 Attempted::Failed(error) => error,
                 Attempted::Recalled => {
-                    place.end_attempt();
+                    membership.end_attempt();
                     continue;
                 }
             };
@@ -307,7 +308,7 @@ impl Shared {
             }
 
             last_error = Some(error);
-            place.end_attempt();
+            membership.end_attempt();
             sending.report_no_sink();
             sleep_until(retry_at).await;
             sending.ctx.count_attempt();

@@ -45,7 +45,7 @@ pub(super) struct Tenant(Mutex<State>);
 struct State {
     next_number: u64,
     sends: HashMap<u64, Entry>,
-    lanes: HashMap<Group, Lane>,
+    lanes: HashMap<Group, SendLane>,
     /// The number of sends that may have room, and the number that have it.
     limit: usize,
     granted: usize,
@@ -71,7 +71,7 @@ enum Room {
 }
 
 #[derive(Default)]
-struct Lane {
+struct SendLane {
     members: usize,
     /// The sends that hold back later ones.
     waiting: BTreeSet<u64>,
@@ -91,7 +91,7 @@ struct Grouping {
 }
 
 /// A send's membership of its lanes, which ends when it is dropped.
-pub(super) struct Place<'a> {
+pub(super) struct Membership<'a> {
     tenant: &'a Tenant,
     number: u64,
 }
@@ -104,16 +104,16 @@ pub(super) struct Turn<'a> {
 }
 
 impl Tenant {
-    /// Gives a new send its place, and its turn if it need not wait. `group_at` returns the
+    /// Gives a new send its membership, and its turn if it need not wait. `group_at` returns the
     /// message's group at a sink that has left its route, and `None` for any other sink.
     pub(super) fn join(
         &self,
         destinations: &Destinations,
         group_at: impl Fn(&SinkCapacity) -> Option<Group>,
-    ) -> (Place<'_>, Option<Turn<'_>>) {
+    ) -> (Membership<'_>, Option<Turn<'_>>) {
         let mut state = lock(&self.0);
         let number = state.add(destinations, group_at);
-        let place = Place {
+        let membership = Membership {
             tenant: self,
             number,
         };
@@ -121,15 +121,15 @@ impl Tenant {
         if state.try_start(number) {
             // This turn holds nobody back yet. Until the current poll returns, only other threads
             // can start a send, and theirs are not ordered with this one.
-            let turn = place.new_turn(false);
-            return (place, Some(turn));
+            let turn = membership.new_turn(false);
+            return (membership, Some(turn));
         }
         state.hold(number);
-        (place, None)
+        (membership, None)
     }
 }
 
-impl<'a> Place<'a> {
+impl<'a> Membership<'a> {
     /// Waits until the send may start an attempt.
     pub(super) async fn turn(&self) -> Turn<'a> {
         let turn = poll_fn(|cx| {
@@ -171,7 +171,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Membership<'_> {
     fn drop(&mut self) {
         // The entry may have the last reference to a sink, so it is dropped outside the lock.
         let _entry = lock(&self.tenant.0).remove(self.number);
@@ -257,9 +257,9 @@ impl State {
         }
 
         for group in &lanes {
-            let new = || Lane {
+            let new = || SendLane {
                 serial: to.serial,
-                ..Lane::default()
+                ..SendLane::default()
             };
             self.lanes.entry(group.clone()).or_insert_with(new).members += 1;
         }
@@ -396,7 +396,7 @@ impl State {
         }
     }
 
-    fn for_lanes(&mut self, number: u64, mut visit: impl FnMut(&Group, &mut Lane)) {
+    fn for_lanes(&mut self, number: u64, mut visit: impl FnMut(&Group, &mut SendLane)) {
         for group in &self.sends[&number].lanes {
             visit(group, self.lanes.get_mut(group).expect(LANE_EXISTS));
         }
@@ -404,13 +404,13 @@ impl State {
 
     fn entry(&mut self, number: u64) -> &mut Entry {
         let entry = self.sends.get_mut(&number);
-        entry.expect("a send has an entry for as long as it has a place")
+        entry.expect("a send has an entry for as long as it has a membership")
     }
 }
 
 const LANE_EXISTS: &str = "a lane exists for as long as it has members";
 
-impl Lane {
+impl SendLane {
     fn admits(&self, number: u64) -> bool {
         let is_first = self.waiting.first().is_none_or(|first| number <= *first);
         let has_space = self.window.is_none_or(|window| self.active < window);

@@ -145,8 +145,8 @@ mod tests {
                 is_direct: false,
                 entry: number,
             };
-            let ticket = queue.admit(arrival, now).expect("there is room");
-            assert_eq!(queue.cancel(&ticket), Some(number));
+            let id = queue.admit(arrival, now).expect("there is room");
+            assert_eq!(queue.cancel(&id), Some(number));
             assert!(queue.turns.len() <= MAX_STALE_TURNS + 1, "{number}");
             assert_eq!(queue.in_turns.len(), queue.turns.len());
         }

@@ -38,12 +38,12 @@ pub(super) struct Arrival<T> {
 
 /// Identifies a waiting entry: its lane, and its number in the order of admission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Ticket {
+pub(super) struct EntryId {
     lane: LaneKey,
     number: u64,
 }
 
-impl Ticket {
+impl EntryId {
     pub(super) fn number(&self) -> u64 {
         self.number
     }
@@ -98,7 +98,7 @@ enum LaneKey {
 }
 
 #[derive(Debug)]
-struct Lane<T> {
+struct EntryLane<T> {
     waiting: VecDeque<Waiting<T>>,
     bytes: usize,
     /// A request with entries of this lane is in flight, so no other entry of it may be sent.
@@ -131,7 +131,7 @@ pub(super) struct Load {
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     settings: BatchSettings,
-    lanes: Map<LaneKey, Lane<T>>,
+    lanes: Map<LaneKey, EntryLane<T>>,
     /// The listed lanes, keyed by the admission number of their head. The first lane has the oldest
     /// head, and is therefore due first.
     heads: BTreeMap<u64, LaneKey>,
@@ -185,7 +185,11 @@ impl<T> Queue<T> {
 
     /// Admits an entry, or returns the limit that it would exceed. An empty queue admits any entry,
     /// because one that is larger than a limit could otherwise never be sent.
-    pub(super) fn admit(&mut self, arrival: Arrival<T>, now: Instant) -> Result<Ticket, QueueFull> {
+    pub(super) fn admit(
+        &mut self,
+        arrival: Arrival<T>,
+        now: Instant,
+    ) -> Result<EntryId, QueueFull> {
         let Arrival {
             tenant,
             ordering_key,
@@ -224,7 +228,7 @@ impl<T> Queue<T> {
             None if is_direct => LaneKey::Single(number),
             None => LaneKey::Unordered(Arc::clone(&tenant)),
         };
-        let lane = self.lanes.entry(key.clone()).or_insert_with(|| Lane {
+        let lane = self.lanes.entry(key.clone()).or_insert_with(|| EntryLane {
             waiting: VecDeque::new(),
             bytes: 0,
             locked: false,
@@ -254,7 +258,7 @@ impl<T> Queue<T> {
             }
         }
 
-        Ok(Ticket { lane: key, number })
+        Ok(EntryId { lane: key, number })
     }
 
     /// Whether the worker must be woken for the entry that was just admitted, because that entry
@@ -265,41 +269,41 @@ impl<T> Queue<T> {
 
     /// Returns the later of two times: when the waiting entry was admitted, and when a request of
     /// its lane last succeeded. A direct entry's timeout counts from that time.
-    pub(super) fn last_progress(&self, ticket: &Ticket) -> Option<Instant> {
-        let lane = self.lanes.get(&ticket.lane)?;
+    pub(super) fn last_progress(&self, id: &EntryId) -> Option<Instant> {
+        let lane = self.lanes.get(&id.lane)?;
         let index = lane
             .waiting
-            .binary_search_by_key(&ticket.number, |waiting| waiting.number)
+            .binary_search_by_key(&id.number, |waiting| waiting.number)
             .ok()?;
         lane.succeeded_at.max(Some(lane.waiting[index].admitted_at))
     }
 
     /// Removes a waiting entry. Returns `None` if it has already left the queue.
-    pub(super) fn cancel(&mut self, ticket: &Ticket) -> Option<T> {
-        let lane = self.lanes.get_mut(&ticket.lane)?;
+    pub(super) fn cancel(&mut self, id: &EntryId) -> Option<T> {
+        let lane = self.lanes.get_mut(&id.lane)?;
         let index = lane
             .waiting
-            .binary_search_by_key(&ticket.number, |waiting| waiting.number)
+            .binary_search_by_key(&id.number, |waiting| waiting.number)
             .ok()?;
 
         // A lane is listed by its head, so it must be listed again if the head is removed.
         let locked = lane.locked;
         if index == 0 && !locked {
-            self.unlist(&ticket.lane);
+            self.unlist(&id.lane);
         }
 
-        let lane = self.lanes.get_mut(&ticket.lane)?;
+        let lane = self.lanes.get_mut(&id.lane)?;
         let waiting = lane.waiting.remove(index)?;
         lane.bytes -= waiting.bytes;
         if !locked {
             self.ready.entries -= 1;
             self.ready.bytes -= waiting.bytes;
             if index == 0 {
-                self.list(&ticket.lane);
+                self.list(&id.lane);
             }
         }
 
-        self.forget_if_empty(&ticket.lane);
+        self.forget_if_empty(&id.lane);
         self.settle(&waiting.tenant, waiting.bytes);
         self.prune_turns();
         Some(waiting.entry)
@@ -395,25 +399,22 @@ impl<T> Queue<T> {
     /// Removes the waiting entries that `is_selected` matches, and returns them in the order of
     /// admission.
     pub(super) fn take_waiting(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
-        let mut tickets = Vec::new();
+        let mut ids = Vec::new();
         for (key, lane) in &self.lanes {
             for waiting in lane
                 .waiting
                 .iter()
                 .filter(|waiting| is_selected(&waiting.entry))
             {
-                tickets.push(Ticket {
+                ids.push(EntryId {
                     lane: key.clone(),
                     number: waiting.number,
                 });
             }
         }
 
-        tickets.sort_unstable_by_key(|ticket| ticket.number);
-        tickets
-            .iter()
-            .filter_map(|ticket| self.cancel(ticket))
-            .collect()
+        ids.sort_unstable_by_key(|id| id.number);
+        ids.iter().filter_map(|id| self.cancel(id)).collect()
     }
 
     /// Returns the number and size of the admitted entries that have no result yet.

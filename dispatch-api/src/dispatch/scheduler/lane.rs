@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use super::breaker::{Admission, Breaker, Evidence, Members};
 use super::health::{Event, Health};
 use super::reading::{End, Reading};
-use super::slots::Turn;
+use super::slots::Rank;
 use super::window::PREFETCH;
 use super::{Job, Permit, Sequence, Throttle};
 use crate::contract::departure::Gate;
@@ -67,9 +67,9 @@ pub(super) struct Lane<T> {
     /// The hook that the latest throttle hit.
     throttled_hook: Option<EnvelopeId>,
     /// The lane's position among those that wait for a slot.
-    pub(super) turn: Option<Turn>,
+    pub(super) turn: Option<Rank>,
     /// The position that the lane had when it last started a job.
-    pub(super) last_turn: Option<Turn>,
+    pub(super) last_turn: Option<Rank>,
     /// The sink's own queue is full until then.
     pub(super) full_until: Option<Instant>,
     /// The request latency. It rises at once and falls gradually.

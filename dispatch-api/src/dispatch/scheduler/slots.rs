@@ -56,7 +56,7 @@ impl Class {
 
 /// A lane's position in the queue of its class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
+pub(super) struct Rank {
     pub(super) class: Class,
     /// The slot time that the lane has had before this request.
     service: Duration,
@@ -68,7 +68,7 @@ pub(super) struct Turn {
 
 #[derive(Default)]
 struct Queue {
-    lanes: BTreeMap<Turn, Arc<str>>,
+    lanes: BTreeMap<Rank, Arc<str>>,
     /// A lower bound on the slot time of a lane that joins the queue: the virtual time of fair
     /// queuing.
     service: Duration,
@@ -103,13 +103,13 @@ impl Slots {
         tenant: Arc<str>,
         class: Class,
         cost: Duration,
-        last: Option<Turn>,
-    ) -> Turn {
+        last: Option<Rank>,
+    ) -> Rank {
         self.next_number += 1;
         let queue = &mut self.queues[class as usize];
         let last = last.filter(|last| last.class == class);
         let used = last.map(|last| last.service + last.cost);
-        let turn = Turn {
+        let turn = Rank {
             class,
             service: queue.service.max(used.unwrap_or_default()),
             number: self.next_number,
@@ -119,13 +119,13 @@ impl Slots {
         turn
     }
 
-    pub(super) fn dequeue(&mut self, turn: Turn) {
+    pub(super) fn dequeue(&mut self, turn: Rank) {
         self.queues[turn.class as usize].lanes.remove(&turn);
     }
 
     /// Returns the lane that follows `turn` in the queue of a class, or the first lane if `turn` is
     /// `None`.
-    pub(super) fn next(&self, class: Class, turn: Option<Turn>) -> Option<(Turn, Arc<str>)> {
+    pub(super) fn next(&self, class: Class, turn: Option<Rank>) -> Option<(Rank, Arc<str>)> {
         let lanes = &self.queue(class).lanes;
         let (turn, tenant) = match turn {
             Some(turn) => lanes.range(turn..).find(|(next, _)| **next != turn)?,
@@ -177,7 +177,7 @@ impl Slots {
         }
     }
 
-    pub(super) fn started(&mut self, turn: Turn) {
+    pub(super) fn started(&mut self, turn: Rank) {
         let queue = &mut self.queues[turn.class as usize];
         queue.lanes.remove(&turn);
         queue.running += 1;

@@ -18,7 +18,7 @@ type Lines = HashMap<Option<String>, VecDeque<Arc<Waiter>>>;
 /// A fair lock for each ordering key. A turn expires at its deadline, so that a delivery on an idle
 /// runtime cannot block its key indefinitely.
 #[derive(Default)]
-pub(crate) struct Turns(Mutex<Lines>);
+pub(crate) struct KeyTurns(Mutex<Lines>);
 
 struct Waiter {
     deadline: Instant,
@@ -29,19 +29,19 @@ struct Waiter {
 }
 
 /// One delivery's place in the line of its key. Dropping the turn leaves the line.
-pub(crate) struct Turn<'a> {
-    turns: &'a Turns,
+pub(crate) struct KeyTurn<'a> {
+    turns: &'a KeyTurns,
     key: Option<String>,
     waiter: Arc<Waiter>,
 }
 
-impl Turns {
+impl KeyTurns {
     pub(crate) fn join(
         &self,
         key: Option<String>,
         deadline: Instant,
         departure: Option<Departure>,
-    ) -> Turn<'_> {
+    ) -> KeyTurn<'_> {
         let is_next = Notify::new();
         let waiter = Arc::new(Waiter {
             deadline,
@@ -67,7 +67,7 @@ impl Turns {
         }
         line.push_back(Arc::clone(&waiter));
 
-        Turn {
+        KeyTurn {
             turns: self,
             key,
             waiter,
@@ -84,13 +84,13 @@ impl Turns {
 }
 
 /// Omits the keys, which may come from payloads.
-impl fmt::Debug for Turns {
+impl fmt::Debug for KeyTurns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Turns").finish_non_exhaustive()
+        f.debug_struct("KeyTurns").finish_non_exhaustive()
     }
 }
 
-impl Turn<'_> {
+impl KeyTurn<'_> {
     /// Waits until every earlier turn in the line has been dropped or has expired. If this turn
     /// itself has expired, the method never returns.
     pub(crate) async fn wait(&self) {
@@ -108,7 +108,7 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for KeyTurn<'_> {
     fn drop(&mut self) {
         let mut lines = self.turns.lines();
         let Some(line) = lines.get_mut(&self.key) else {
@@ -147,7 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_place_blocks_only_its_key_and_only_until_its_deadline() {
-        let (turns, start) = (Turns::default(), Instant::now());
+        let (turns, start) = (KeyTurns::default(), Instant::now());
         let join = |key: &str, seconds| {
             turns.join(
                 Some(key.to_owned()),

@@ -14,7 +14,7 @@ use tokio::task::coop::unconstrained;
 /// 2.3 s.
 const MAX_BYTES: u32 = 2 << 20;
 
-pub(super) struct Window {
+pub(super) struct ByteWindow {
     /// Keeps the messages in order. Each send holds this fair lock until it has been polled once,
     /// which fixes its position at the publisher, so that a later send cannot overtake it.
     turn: Mutex<()>,
@@ -22,7 +22,7 @@ pub(super) struct Window {
     bytes: Semaphore,
 }
 
-impl Window {
+impl ByteWindow {
     pub(super) fn new() -> Self {
         Self {
             turn: Mutex::new(()),
