@@ -101,8 +101,8 @@ pub use crate::sender::{Outgoing, Sender};
 /// method becomes a function or an extension trait of this module.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::contract::codes::is_deferral;
     pub use crate::contract::departure::BatchLimit;
-    pub use crate::contract::error::is_deferral;
     pub use crate::contract::message::private_headers::is_private_header;
     pub use crate::contract::source::payload::is_sns_envelope;
     pub use crate::dispatch::outbox::delivery_identity;

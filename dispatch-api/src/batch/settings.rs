@@ -3,6 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use crate::contract::codes::CodeKind;
 use crate::contract::error::{Outcome, SinkError};
 
 /// The limits of a batcher.
@@ -98,7 +99,7 @@ impl QueueFull {
 
     /// Whether [`QueueFull::into_error`] made `error` from this limit.
     pub(crate) fn caused(self, error: &SinkError) -> bool {
-        error.code() == "BatchQueueFull" && error.text().starts_with(self.as_str())
+        CodeKind::of(error.code()) == CodeKind::QueueFull && error.text().starts_with(self.as_str())
     }
 }
 

@@ -32,15 +32,6 @@ pub enum ErrorClass {
     Transient,
 }
 
-/// Whether a `RetryAfter` error with this code comes from the sink itself, which sent nothing.
-#[must_use]
-pub fn is_deferral(code: &str) -> bool {
-    matches!(
-        code,
-        "BatchQueueFull" | "CredentialsPending" | "LookupPending"
-    )
-}
-
 impl ErrorClass {
     /// The class as a label: `permanent`, `config`, `retry_after` or `transient`.
     #[must_use]

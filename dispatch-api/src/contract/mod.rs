@@ -3,6 +3,7 @@
 //! These modules import only each other and `support`. The crate exports them at shorter paths.
 
 pub mod claim;
+pub(crate) mod codes;
 pub(crate) mod departure;
 pub(crate) mod description;
 pub(crate) mod diagnosis;

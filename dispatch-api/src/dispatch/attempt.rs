@@ -17,9 +17,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::outbox::DueDelivery;
 use super::settings::DispatchSettings;
+use crate::contract::codes::is_deferral;
 use crate::contract::departure::{BatchLimit, Departure, Gate, Stage};
 use crate::contract::envelope::Envelope;
-use crate::contract::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::message::headers::HeaderForwarding;
 use crate::contract::panics::contained;

@@ -11,6 +11,7 @@ use super::attempt::{Environment, Request};
 use super::clock::{Reading, RetryClock};
 use super::outbox::{DueDelivery, End, Ended, Tries};
 use super::scheduler::{Evidence, MAX_DELAY, MIN_DELAY, Opened, Throttle, Verdict};
+use crate::contract::codes::CodeKind;
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
 use crate::contract::receipt::Receipt;
 use crate::contract::retry::{Draw, RETRY_AFTER_CEILING};
@@ -27,8 +28,6 @@ const MIN_RECOVERY: Duration = Duration::from_secs(2);
 const ROUTE_BACKOFF: Duration = Duration::from_secs(3);
 /// The backoff of a hook whose route is suspended, at a sink that its tenant's other routes use.
 const SUSPENDED_BACKOFF: Duration = Duration::from_secs(30);
-/// A `Config` error that concerns only hooks with a large body.
-const CLAIM_CHECK_MISSING: &str = "ClaimCheckMissing";
 
 pub(super) struct Policy {
     environment: Arc<Environment>,
@@ -139,12 +138,16 @@ impl Policy {
         // fixed. An error that concerns the whole destination therefore counts as transient,
         // unless the host has turned the breaker off so that a run ends promptly.
         let is_config = error.class() == ErrorClass::Config
-            && (!is_strict || !settings.breaker || error.code() == CLAIM_CHECK_MISSING);
+            && (!is_strict
+                || !settings.breaker
+                || CodeKind::of(error.code()) == CodeKind::NeedsClaimCheck);
         // A `Config` error without a grace period dead-letters its hook at once. Each one therefore
         // counts toward the breaker, even on a retry or in a batch, so that the breaker opens soon
         // and stops further dead letters.
         let is_final_config = is_config && !error.has_grace_period();
-        let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
+        let request = request.filter(|_| {
+            settings.breaker && CodeKind::of(error.code()) != CodeKind::NeedsClaimCheck
+        });
 
         let first_attempt = Instant::now()
             .checked_sub(tried_for)

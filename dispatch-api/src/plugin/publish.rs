@@ -21,6 +21,7 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
 use self::window::ByteWindow;
+use crate::contract::codes::CodeKind;
 use crate::contract::departure::Departure;
 use crate::contract::description::Description;
 use crate::contract::drain::DrainReport;
@@ -360,7 +361,7 @@ impl<P: Publish> ManagedSink<P> {
             // The message passed the publisher's own checks, but exceeds a limit that only the
             // server knows. Try once more without the optional attributes, such as the event type
             // and the ordering key.
-            Err(error) if error.code() == "MessageTooLarge" => {
+            Err(error) if CodeKind::of(error.code()) == CodeKind::TooLarge => {
                 let smaller = ctx.without_labels(envelope, self.format).ok_or(error)?;
                 Box::pin(self.send_once(envelope, &smaller, deadline)).await
             }

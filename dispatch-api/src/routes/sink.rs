@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::DeliveryOptions;
 use super::per_tenant::{Held, PerTenant, Unbuilt};
 use super::slot::Slot;
+use crate::contract::codes::CodeKind;
 use crate::contract::drain::InFlightGuard;
 use crate::contract::error::SinkError;
 use crate::contract::guarantees::Ordering;
@@ -246,7 +247,7 @@ impl SinkGuard {
     /// Marks the sink as closed if `error` shows that its owner or a wrapper has drained it, so
     /// that the next swap replaces it.
     pub(crate) fn note_if_closed(&self, error: &SinkError) {
-        if error.code() == "SinkClosed" && !self.is_per_tenant() {
+        if CodeKind::of(error.code()) == CodeKind::Closed && !self.is_per_tenant() {
             self.named.slot.lifetime.mark_closed();
         }
     }

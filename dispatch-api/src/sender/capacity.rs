@@ -15,9 +15,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::lock;
 use crate::batch::{Answer, BatchSettings, QueueFull};
+use crate::contract::codes::is_deferral;
 use crate::contract::departure::{Departure, Gates, RoundTrip, Stage, TimeLimit, timed_out};
 use crate::contract::envelope::Envelope;
-use crate::contract::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::contract::error::{ErrorClass, Outcome, SinkError};
 use crate::contract::guarantees::{ConcurrencyLimit, Ordering};
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::sink::Sink;

@@ -20,6 +20,7 @@ use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
 use self::target::{Attempted, Sending, Target};
 use self::tenant::Tenant;
+use crate::contract::codes::CodeKind;
 use crate::contract::departure::{TimeLimit, timed_out};
 use crate::contract::drain::{DrainReport, InFlight, InFlightGuard};
 use crate::contract::error::{ErrorChain, Outcome, SinkError};
@@ -299,7 +300,8 @@ impl Shared {
             sending.may_be_stored |= error.outcome() == Outcome::Unknown;
             let Some(retry_at) = self.retry_at(sending, &error) else {
                 // If there was no time for this attempt, the previous error explains why.
-                let is_too_late = error.is_lasting() && error.code() == "Timeout";
+                let is_too_late =
+                    error.is_lasting() && CodeKind::of(error.code()) == CodeKind::TimedOut;
                 return Err(last_error.filter(|_| is_too_late).unwrap_or(error));
             };
             if let Some(count) = self.retried.due() {

@@ -8,6 +8,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
+use crate::contract::codes::CodeKind;
 use crate::contract::departure::{Departure, Gates, TimeLimit};
 use crate::contract::drain::InFlightGuard;
 use crate::contract::envelope::Envelope;
@@ -104,8 +105,8 @@ impl Target {
 
     /// Whether a later attempt can succeed soon enough for a caller who waits.
     pub(super) fn can_retry(&self, error: &SinkError) -> bool {
-        match error.code() {
-            "SinkClosed" => matches!(self, Self::Routes { .. }),
+        match CodeKind::of(error.code()) {
+            CodeKind::Closed => matches!(self, Self::Routes { .. }),
             _ => !lasts(error),
         }
     }
@@ -161,11 +162,7 @@ impl Selected<'_> {
 }
 
 fn lasts(error: &SinkError) -> bool {
-    error.is_lasting()
-        || matches!(
-            error.code(),
-            "NoCredentials" | "InvalidCredentials" | "SinkPanicked"
-        )
+    error.is_lasting() || CodeKind::of(error.code()) == CodeKind::Lasting
 }
 
 fn destination(
@@ -271,7 +268,7 @@ fn as_one_error(failed: &DeliverError, envelope: &Envelope) -> SinkError {
         (
             !(lasts(it) && it.class().is_retryable()),
             it.class() != class,
-            it.code() == "Recalled",
+            CodeKind::of(it.code()) == CodeKind::Recalled,
         )
     };
     if let DeliverError::Failed { receipts, errors } = failed

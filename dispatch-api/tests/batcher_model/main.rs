@@ -18,6 +18,9 @@ mod adaptive;
     reason = "the model calls a part of it"
 )]
 mod batch;
+#[path = "../../src/contract/codes.rs"]
+#[allow(unreachable_pub, reason = "the library exports a part of it")]
+mod codes;
 #[path = "../../src/contract/departure.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the model has no sender")]
 mod departure;
@@ -30,12 +33,11 @@ mod support {
     pub(crate) use crate::{adaptive, runtime};
 }
 mod contract {
-    pub(crate) use crate::departure;
+    pub(crate) use crate::{codes, departure};
     pub(crate) mod drain {
         pub(crate) use dispatch_api::plugin::DrainReport;
     }
     pub(crate) mod error {
-        pub(crate) use dispatch_api::__private::is_deferral;
         pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
     }
     pub(crate) mod receipt {

@@ -9,6 +9,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
+use crate::contract::codes::CodeKind;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
 use crate::contract::guarantees::Ordering;
@@ -76,7 +77,7 @@ impl Overflow {
             && result.as_ref().is_err_and(|error| {
                 error.class() == ErrorClass::Permanent
                     && error.outcome() == Outcome::NotStored
-                    && (self.is_near_limit || error.code() == "MessageTooLarge")
+                    && (self.is_near_limit || CodeKind::of(error.code()) == CodeKind::TooLarge)
             })
     }
 }

@@ -1,0 +1,52 @@
+//! The error codes that steer an engine. Any other code is only a label.
+//!
+//! `docs/plugins.md` lists them for plugin authors.
+
+/// What a code means to the engines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CodeKind {
+    /// With `RetryAfter`, the sink itself has deferred the delivery and sent nothing. This uses no
+    /// attempt, and does not count as throttling.
+    Deferred,
+    /// Like `Deferred`. If the queue lacks bytes, a sender also keeps small messages from starving
+    /// this one.
+    QueueFull,
+    /// A sender does not retry, as if the error were `lasting`.
+    Lasting,
+    /// The sink has been drained. A sender retries only if it has routes, and the next swap
+    /// replaces the sink.
+    Closed,
+    /// With `Transient`, a batcher lowers its adaptive limit. If the error is `lasting`, a sender
+    /// reports the previous attempt's error instead.
+    TimedOut,
+    /// The delivery must wait for an earlier one. A sender prefers to report another sink's error.
+    Recalled,
+    /// The message is sent again without optional attributes, or with a claim-check reference.
+    TooLarge,
+    /// The error concerns only this hook. It does not count toward the circuit breaker, and with
+    /// `Config` it dead-letters the hook even under strict order.
+    NeedsClaimCheck,
+    Other,
+}
+
+impl CodeKind {
+    pub(crate) fn of(code: &str) -> Self {
+        match code {
+            "CredentialsPending" | "LookupPending" => Self::Deferred,
+            "BatchQueueFull" => Self::QueueFull,
+            "NoCredentials" | "InvalidCredentials" | "SinkPanicked" => Self::Lasting,
+            "SinkClosed" => Self::Closed,
+            "Timeout" => Self::TimedOut,
+            "Recalled" => Self::Recalled,
+            "MessageTooLarge" => Self::TooLarge,
+            "ClaimCheckMissing" => Self::NeedsClaimCheck,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// Whether a `RetryAfter` error with this code comes from the sink itself, which sent nothing.
+#[must_use]
+pub fn is_deferral(code: &str) -> bool {
+    matches!(CodeKind::of(code), CodeKind::Deferred | CodeKind::QueueFull)
+}
