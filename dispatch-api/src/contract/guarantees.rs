@@ -7,10 +7,18 @@ use crate::contract::error::SinkError;
 use crate::contract::message::context::DeliveryContext;
 use crate::support::encoding::Fingerprint;
 
-/// The guarantees and limits that a sink declares.
+/// The guarantees and limits that a sink declares. A caller may cache them, but a
+/// [wrapper](crate::Sink#wrappers) may not.
+///
+/// | Group | Fields | Meaning |
+/// |---|---|---|
+/// | Promises | `durable`, `ordering`, `dedup_*`, `timeout` | What a caller may rely on |
+/// | Capabilities | `supports_*`, `max_message_bytes`, `max_attributes` | What a message may contain. A message that needs more fails before any request |
+/// | Capacity | `batches`, `*_concurrency`, `max_queued*` | How many deliveries a caller should run at once |
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Guarantees {
+    // Promises
     /// Whether `Ok` means that the destination has stored the message.
     pub durable: bool,
     /// The order in which deliveries arrive.
@@ -24,13 +32,30 @@ pub struct Guarantees {
     /// a dispatcher gives each its own [id](DeliveryContext::deduplication_id). With `None`, the id
     /// never gets a suffix for the sink.
     pub dedup_scope: Option<Fingerprint>,
+    /// The sink's own timeout for one request. The dispatcher allows an attempt that much time.
+    pub timeout: Option<Duration>,
+
+    // Capabilities
+    /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
+    pub supports_attributes: bool,
+    /// Whether a delivery's attributes may have [reserved names](crate::Outgoing::attribute),
+    /// because the sink sends no metadata under them.
+    pub supports_reserved_attributes: bool,
+    /// Whether the sink applies a delivery's [delay](DeliveryContext::delay).
+    pub supports_delay: bool,
+    /// Whether the sink sends a delivery's [group](DeliveryContext::group), as the message's key or
+    /// as its ordering key.
+    pub supports_group: bool,
+    /// Whether the destination deduplicates by an id that the
+    /// [caller has chosen](DeliveryContext::with_deduplication_id).
+    pub supports_deduplication_id: bool,
     /// The maximum message size in bytes, including metadata as the destination counts it, or
     /// `None` if the sink sets no limit.
     pub max_message_bytes: Option<usize>,
     /// The maximum number of metadata pairs in a message, or `None` if there is no limit.
     pub max_attributes: Option<usize>,
-    /// The sink's own timeout for one request. The dispatcher allows an attempt that much time.
-    pub timeout: Option<Duration>,
+
+    // Capacity
     /// Whether the sink sends several deliveries per request and limits its requests in flight
     /// itself.
     pub batches: bool,
@@ -51,19 +76,6 @@ pub struct Guarantees {
     /// The number of concurrent deliveries that keep one ordering key busy: about four batches. If
     /// `max_queued_total` is also set, a sender keeps a key's order when a request fails.
     pub max_queued_per_key: Option<NonZeroUsize>,
-    /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
-    pub supports_attributes: bool,
-    /// Whether the sink applies a delivery's [delay](DeliveryContext::delay).
-    pub supports_delay: bool,
-    /// Whether the sink sends a delivery's [group](DeliveryContext::group), as the message's key or
-    /// as its ordering key.
-    pub supports_group: bool,
-    /// Whether the destination deduplicates by an id that the
-    /// [caller has chosen](DeliveryContext::with_deduplication_id).
-    pub supports_deduplication_id: bool,
-    /// Whether a delivery's attributes may have [reserved names](crate::Outgoing::attribute),
-    /// because the sink sends no metadata under them.
-    pub supports_reserved_attributes: bool,
 }
 
 impl Guarantees {

@@ -24,7 +24,8 @@ use crate::contract::receipt::Receipt;
 /// - **`Ok` means stored.** A [durable](Sink::durable) sink returns `Ok` only after the destination
 ///   has confirmed that it stores this message.
 /// - **Every error is classified.** It has a class, and an [`Outcome`](crate::Outcome) that says whether the
-///   destination may have stored the message despite the error.
+///   destination may have stored the message despite the error. A few codes have further effects,
+///   which the plugin guide lists.
 /// - **It does not retry.** Each delivery makes at most one send that the destination may have
 ///   seen. The host applies the retry policy.
 /// - **It never creates its destination.** A missing one is a `Config` error.
@@ -39,6 +40,8 @@ use crate::contract::receipt::Receipt;
 ///   unless something has changed; see [`ErrorClass::Config`](crate::ErrorClass::Config) for the
 ///   exceptions.
 /// - It respects [`Sink::concurrency_limit`].
+/// - It calls [`Guarantees::check_additions`] if it sets attributes, a delay, a group or a
+///   deduplication id.
 /// - It catches panics, for example with [`deliver_contained`](crate::deliver_contained).
 ///
 /// # Concurrency
@@ -55,6 +58,39 @@ use crate::contract::receipt::Receipt;
 /// [`Sink::deliver`] does nothing until its future is first polled. If the future is dropped after
 /// that, the outcome is unknown: the message is stored once or not at all. Other deliveries and the
 /// sink itself are not affected.
+///
+/// # Queued and recalled deliveries
+///
+/// These rules concern only a sink that keeps deliveries in a queue of its own. A
+/// [`Batcher`](crate::batch::Batcher) follows them if each entry is given its departure.
+///
+/// - When the sink queues a delivery, it calls [`DeliveryContext::queued`]. This is required if it
+///   declares [`Guarantees::max_queued_total`].
+/// - If that returns a [`Departure`](crate::Departure), the sink calls
+///   [`depart`](crate::Departure::depart) just before the request.
+/// - If `depart` returns `false`, the caller has *recalled* the delivery, so that it cannot overtake
+///   the retry of an earlier one. The sink does not send it, and returns `Transient` with outcome
+///   `NotStored` and code `Recalled`. The caller delivers it again, without counting an attempt.
+/// - After a throttle, the sink calls [`recall_queued`](crate::Departure::recall_queued) before its
+///   next request. To keep a sender's order, it does so after any retryable failure.
+///
+/// # Wrappers
+///
+/// [`InterceptedSink`](crate::plugin::InterceptedSink) follows the first two rules for you.
+///
+/// - **Forward every method** except [`durable`](Sink::durable) and
+///   [`may_read_task_locals`](Sink::may_read_task_locals). A default would hide the inner sink's
+///   limits and ordering keys.
+/// - **Call [`guarantees`](Sink::guarantees) on each inner sink** whenever your own is called. Routes
+///   find the inner sinks in this way, and could otherwise drain one that is in use. An inner sink
+///   of your own type needs a [`SinkCore`](crate::plugin::SinkCore) to be found.
+/// - **Pass on the context** or a clone of it, because it carries the deadline and the departure.
+/// - **Await nothing before the inner delivery** if you keep its order, which is that of first polls.
+/// - **Return `Recalled` at once and unchanged.** A retry delays the message's group, and a fallback
+///   can store the message out of order.
+/// - **Read task-locals with `try_with`.** A send whose caller stops polling it can continue on
+///   another task.
+/// - **Give a changed body a new envelope id**, which deduplication and the claim check rely on.
 ///
 /// # Implementing
 ///
