@@ -6,22 +6,23 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CodeKind {
     /// With `RetryAfter`, the sink itself has deferred the delivery and sent nothing. This uses no
-    /// attempt, and does not count as throttling.
+    /// attempt, and does not count as throttling. A sender needs this error at the first poll.
     Deferred,
-    /// Like `Deferred`. If the queue lacks bytes, a sender also keeps small messages from starving
-    /// this one.
+    /// Like `Deferred`. If the error comes from `QueueFull::Bytes`, a sender also keeps small
+    /// messages from starving this one.
     QueueFull,
-    /// A sender does not retry, as if the error were `lasting`.
+    /// A sender does not retry.
     Lasting,
     /// The sink has been drained. A sender retries only if it has routes, and the next swap
-    /// replaces the sink.
+    /// replaces the sink, unless each tenant has its own.
     Closed,
     /// With `Transient`, a batcher lowers its adaptive limit. If the error is `lasting`, a sender
     /// reports the previous attempt's error instead.
     TimedOut,
     /// The delivery must wait for an earlier one. A sender prefers to report another sink's error.
     Recalled,
-    /// The message is sent again without optional attributes, or with a claim-check reference.
+    /// With `Permanent`, the message is sent again with a claim-check reference. A `Publish` first
+    /// gets it again without optional attributes.
     TooLarge,
     /// The error concerns only this hook. It does not count toward the circuit breaker, and with
     /// `Config` it dead-letters the hook even under strict order.

@@ -64,6 +64,9 @@ pub struct Guarantees {
     pub adapts_concurrency: bool,
     /// The number of requests in flight if the sink's `concurrency` option is not set. With `None`,
     /// [`Sink::concurrency_limit`](crate::Sink::concurrency_limit) applies.
+    ///
+    /// Do not set it if the sink batches: a sender would apply it to deliveries, instead of
+    /// `max_queued`.
     pub default_concurrency: Option<NonZeroUsize>,
     /// For a sink that limits its own concurrency, the number of concurrent deliveries that it has
     /// room for, whichever tenants they belong to. A [`Sender`](crate::Sender) stays within this
@@ -74,7 +77,8 @@ pub struct Guarantees {
     /// [departure](DeliveryContext::queued), which carries a sender's deadline.
     pub max_queued_total: Option<NonZeroUsize>,
     /// The number of concurrent deliveries that keep one ordering key busy: about four batches. If
-    /// `max_queued_total` is also set, a sender keeps a key's order when a request fails.
+    /// the sink also declares `max_queued_total` and [`Ordering::PerKey`], a sender keeps a key's
+    /// order when a request fails.
     pub max_queued_per_key: Option<NonZeroUsize>,
 }
 
@@ -235,7 +239,8 @@ pub enum Ordering {
     /// No order is guaranteed.
     None,
     /// Deliveries with the same ordering key arrive in the order in which they returned `Ok`. To
-    /// preserve order, the caller must await each delivery before it starts the next.
+    /// preserve order, the caller must await each delivery before it starts the next. A dispatcher
+    /// does so, but a [`Sender`](crate::Sender) leaves this to the application.
     PerKeyWhenAwaited,
     /// Deliveries with the same ordering key arrive in the order in which they were first polled,
     /// even if they run concurrently.

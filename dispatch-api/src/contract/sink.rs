@@ -31,7 +31,8 @@ use crate::contract::receipt::Receipt;
 /// - **It never creates its destination.** A missing one is a `Config` error.
 /// - **It does not alter the message.** It sends [`Message::for_delivery`] or the hook's own body,
 ///   byte for byte.
-/// - **It is bounded** in memory, connections and time, even if the destination never responds.
+/// - **It is bounded** in memory, connections and time, even if the destination never responds. It
+///   returns by the context's [deadline](DeliveryContext::deadline).
 ///
 /// # What the caller guarantees
 ///
@@ -39,6 +40,8 @@ use crate::contract::receipt::Receipt;
 ///   `Transient`, it follows its retry policy. After `Permanent` or `Config`, it does not retry
 ///   unless something has changed; see [`ErrorClass::Config`](crate::ErrorClass::Config) for the
 ///   exceptions.
+/// - It may shorten a requested delay to one hour, and may offer a delivery again sooner if the sink
+///   only deferred it.
 /// - It respects [`Sink::concurrency_limit`].
 /// - It calls [`Guarantees::check_additions`] if it sets attributes, a delay, a group or a
 ///   deduplication id.
@@ -71,6 +74,8 @@ use crate::contract::receipt::Receipt;
 /// - If `depart` returns `false`, the caller has *recalled* the delivery, so that it cannot overtake
 ///   the retry of an earlier one. The sink does not send it, and returns `Transient` with outcome
 ///   `NotStored` and code `Recalled`. The caller delivers it again, without counting an attempt.
+/// - The caller runs no timer for a queued delivery, so the sink must keep its queue moving. If it
+///   declares `max_queued_total`, it must end a sender's delivery at the deadline.
 /// - After a throttle, the sink calls [`recall_queued`](crate::Departure::recall_queued) before its
 ///   next request. To keep a sender's order, it does so after any retryable failure.
 ///
@@ -78,12 +83,12 @@ use crate::contract::receipt::Receipt;
 ///
 /// [`InterceptedSink`](crate::plugin::InterceptedSink) follows the first two rules for you.
 ///
-/// - **Forward every method** except [`durable`](Sink::durable) and
-///   [`may_read_task_locals`](Sink::may_read_task_locals). A default would hide the inner sink's
-///   limits and ordering keys.
+/// - **Forward every method** except [`may_read_task_locals`](Sink::may_read_task_locals). A default
+///   would hide the inner sink's limits and ordering keys.
 /// - **Call [`guarantees`](Sink::guarantees) on each inner sink** whenever your own is called. Routes
 ///   find the inner sinks in this way, and could otherwise drain one that is in use. An inner sink
-///   of your own type needs a [`SinkCore`](crate::plugin::SinkCore) to be found.
+///   of your own type is found if its `guarantees` calls
+///   [`SinkCore::declare`](crate::plugin::SinkCore::declare).
 /// - **Pass on the context** or a clone of it, because it carries the deadline and the departure.
 /// - **Await nothing before the inner delivery** if you keep its order, which is that of first polls.
 /// - **Return `Recalled` at once and unchanged.** A retry delays the message's group, and a fallback
@@ -91,6 +96,9 @@ use crate::contract::receipt::Receipt;
 /// - **Read task-locals with `try_with`.** A send whose caller stops polling it can continue on
 ///   another task.
 /// - **Give a changed body a new envelope id**, which deduplication and the claim check rely on.
+/// - **Free your own resources in `Drop`.** Routes do not drain a wrapper whose inner sink is still
+///   routed elsewhere.
+/// - **Promise only what every inner sink promises**, and limit the number of any retries.
 ///
 /// # Implementing
 ///
@@ -99,6 +107,10 @@ use crate::contract::receipt::Receipt;
 /// | Send one message at a time | [`Publish`](crate::plugin::Publish), which is one `send` |
 /// | Send in batches | This trait, with a [`SinkCore`](crate::plugin::SinkCore) and a [`Batcher`](crate::batch::Batcher) |
 /// | Add behavior to another sink | [`InterceptedSink`](crate::plugin::InterceptedSink) |
+///
+/// A sink that implements this trait itself delivers through
+/// [`SinkCore::deliver`](crate::plugin::SinkCore::deliver), which stores large bodies in the claim
+/// check, and encodes through [`DeliveryContext::encode_fitting`].
 ///
 /// [`Message::for_delivery`]: crate::message::Message::for_delivery
 #[async_trait]
@@ -142,8 +154,9 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// Returns the key within which a sink with [`Ordering::PerKey`](crate::plugin::Ordering::PerKey) orders this delivery, such as
     /// its message group.
     ///
-    /// While a large body is stored in the claim check, only later deliveries with the same key
-    /// wait for it. With `None`, the default, all deliveries count as one key.
+    /// Only later deliveries with the same key wait while a sender retries this one, or while its
+    /// body is stored in the claim check.
+    /// With `None`, the default, all deliveries count as one key.
     fn ordering_key(&self, _envelope: &Envelope, _ctx: &DeliveryContext) -> Option<String> {
         None
     }

@@ -310,11 +310,11 @@ impl DeliveryContext {
         self.group().or(self.ordering_key.as_deref())
     }
 
-    /// Reports that the delivery waits in the sink's own queue. The attempt's timeout starts
-    /// only at [`Departure::depart`], and [`DeliveryContext::deadline`] no longer applies.
+    /// Reports that the delivery waits in the sink's own queue. A dispatcher's timeout then starts
+    /// only at [`Departure::depart`], whatever [`DeliveryContext::deadline`] says.
     ///
     /// Returns `None` unless the caller is a dispatcher, or a [`Sender`](crate::Sender) whose sink
-    /// declares [`max_queued_total`](crate::Guarantees::max_queued_total). The deadline then still
+    /// declares [`max_queued_total`](crate::Guarantees::max_queued_total). A sender's deadline still
     /// applies.
     #[must_use]
     pub fn queued(&self) -> Option<Departure> {
