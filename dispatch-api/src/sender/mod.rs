@@ -175,7 +175,7 @@ impl Sender {
     /// If the future is dropped after its first poll, the message may or may not be stored. Other
     /// sends are not affected.
     ///
-    /// A future that is neither polled nor dropped, as in a `buffered` stream, keeps its place, and
+    /// A started future that is no longer polled, as in a `buffered` stream, keeps its place, and
     /// continues on a background task in the caller's span. If the future's runtime has been idle
     /// for two seconds while other sends wait, the send loses its place instead, and is retried
     /// when it is polled again.

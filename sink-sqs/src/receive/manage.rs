@@ -60,6 +60,7 @@ impl SqsQueue {
         let url = reply.queue_url.unwrap_or_default();
         self.check_created(&url)?;
         self.resolved_url.get_or_init(|| url.clone());
+        self.forget_unfinished_opening();
         Ok(url)
     }
 
@@ -135,10 +136,10 @@ impl SqsQueue {
 
         let text = match own.zip(created.account()) {
             _ if created.name() != self.name() => {
-                format!("SQS created {url}, which has another name: check endpoint")
+                format!("SQS returned {url}, which has another name: check endpoint")
             }
             Some((own, actual)) if own != actual => format!(
-                "SQS created {url}, which is not in account {own}: use that account's \
+                "SQS returned {url}, which is not in account {own}: use that account's \
                  credentials, or correct the queue's URL or ARN"
             ),
             _ => return Ok(()),

@@ -192,6 +192,11 @@ impl SqsQueue {
         self.retry_within(Duration::ZERO, attempt).await
     }
 
+    /// Forgets the opening of a cancelled call, whose response may predate the queue.
+    pub(super) fn forget_unfinished_opening(&self) {
+        self.opening().take_if(|it| it.opened().is_none());
+    }
+
     fn opening(&self) -> MutexGuard<'_, Option<Opening>> {
         let opening = self.subscription.lock();
         opening.unwrap_or_else(PoisonError::into_inner)

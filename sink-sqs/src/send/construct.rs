@@ -176,8 +176,9 @@ impl SqsSink {
     /// - The attributes are the message's own, those of the option `attributes`, and an envelope's
     ///   trace context if it fits. The library reserves none of a message's names, so a received
     ///   message can be sent on with its attributes.
-    /// - A valid X-Ray header in the attribute `AWSTraceHeader` is also sent as the system attribute
-    ///   of that name. The ordinary attribute is then omitted if the message has no room for it.
+    /// - A valid X-Ray header of up to 256 bytes in the attribute `AWSTraceHeader` is also sent as the
+    ///   system attribute of that name.
+    ///   The ordinary attribute is then omitted if the message has no room for it.
     /// - A message has a deduplication id only if you
     ///   [set one](dispatch_api::Outgoing::deduplication_id), so a FIFO queue's
     ///   `ContentBasedDeduplication` applies. Messages with and without an id are sent in separate

@@ -1,7 +1,10 @@
 //! Creating, purging and describing a queue, and locating its siblings.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use sink_sqs::{ErrorClass, HostServices, Outgoing, QueueOptions, SourceError, SqsQueue};
-use sink_testkit::sqs::{ErrorCode, Fault, Operation, SqsServer};
+use sink_testkit::sqs::{ErrorCode, Fault, Hold, Operation, SqsServer};
 
 use crate::consuming::{Consuming, options};
 use crate::handle::{by_name, failure};
@@ -122,4 +125,31 @@ async fn a_sibling_has_the_endpoint_region_and_account_of_its_handle() {
     let foreign = handle(&format!("{endpoint}/111111111111/a"), None);
     let error = foreign.sibling("b").unwrap().purge().await.unwrap_err();
     assert_eq!(error.code(), "QueueDoesNotExist");
+}
+
+#[tokio::test]
+async fn a_receive_that_was_cancelled_before_create_does_not_fail_the_next_one() {
+    let server = SqsServer::start().await.unwrap();
+    let queue = handle(&server.queue_url("new"), None);
+    let hold = Hold::new();
+    server.fault(
+        Operation::GetQueueAttributes,
+        Fault::wait_after_storing(hold.gate()),
+    );
+    tokio::select! {
+        result = queue.receive(1, Duration::ZERO) => panic!("{result:?}"),
+        _ = hold.arrivals(1) => {}
+    }
+
+    let attributes = BTreeMap::from([("DelaySeconds".to_owned(), "0".to_owned())]);
+    let creator = queue.clone();
+    let create = async move {
+        creator
+            .create(attributes.iter().map(|(k, v)| (&**k, &**v)))
+            .await
+    };
+    tokio::spawn(create).await.unwrap().unwrap();
+    hold.release();
+
+    assert!(queue.receive(1, Duration::ZERO).await.unwrap().is_empty());
 }
