@@ -45,6 +45,8 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) json: bool,
     /// Exit when the queues are empty; waits up to a minute for retries or an unavailable broker
+    ///
+    /// Delayed messages, those that other consumers hold and, rarely, visible ones can remain.
     #[arg(long)]
     pub(crate) until_empty: bool,
     /// Validate the configuration and exit, without using the network

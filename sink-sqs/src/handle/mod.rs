@@ -17,6 +17,13 @@ impl SqsQueue {
     /// retries, order and cancellation. A queue's name is resolved at the first use, which needs
     /// `sqs:GetQueueUrl`.
     ///
+    /// # Order
+    ///
+    /// A FIFO group's messages are stored in the order in which their sends were first polled.
+    /// Spawned tasks are polled in any order. A message can also be overtaken if SQS stores only a
+    /// part of its batch, or if its Tokio runtime is idle. If its send fails for good or is dropped,
+    /// a delayed request can still store it after later ones.
+    ///
     /// # Errors
     ///
     /// Fails at once if the message is invalid, the queue or the credentials are missing, or access
@@ -31,6 +38,9 @@ impl SqsQueue {
 
     /// Returns a clone of the sender behind [`send`](Self::send), to send with another
     /// [timeout](Sender::timeout), or to [drain](Sender::drain) the sends of all clones.
+    ///
+    /// A drain is final: every later send fails, including that of a spawned task which has not
+    /// called `send` yet. To wait for spawned sends, await their tasks.
     #[must_use]
     pub fn sender(&self) -> Sender {
         self.shared_sender().clone()

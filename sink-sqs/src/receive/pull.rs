@@ -114,6 +114,10 @@ impl SqsQueue {
     /// If the future is dropped, the next call on any clone returns its messages. They are released
     /// if no call follows within a minute, or if the last clone is dropped. The same applies to the
     /// messages of a future that is not polled for 15 seconds.
+    ///
+    /// That release runs in the background, and cannot be awaited. If the process exits first, the
+    /// messages stay hidden until their visibility timeout expires. Either way, each has used an
+    /// attempt, so check for a shutdown between calls.
     pub async fn receive(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
         self.pull(Responses::Several, max, wait).await
     }

@@ -25,6 +25,7 @@ mod credentials;
 mod delivery;
 mod environment;
 mod fan_out;
+mod guide;
 mod handle;
 mod host_identity;
 mod managing;
