@@ -79,7 +79,8 @@
 //!
 //! - Missing credentials, an invalid profile or an expired SSO login.
 //! - A failure of a `credential_process` that has never succeeded. After a success, its failures
-//!   are retried. The error never quotes the output of the process.
+//!   are retried. The error never quotes the output of the process, so run its command to see
+//!   the cause, such as an expired login.
 //! - Keys that AWS reports as expired, if they have no expiry time and a reload returns the same
 //!   keys.
 //!
@@ -109,6 +110,12 @@
 //! Connections are replaced after a minute, so that a busy client follows a DNS change. To use a
 //! proxy, set it in [`HttpOptions`]. Only [`SqsQueue::from_sdk_config`] follows the proxy
 //! environment variables. Proxy authentication is not supported.
+//!
+//! STS is called in the queue's region if the host's region is unset or in another AWS partition.
+//! `AWS_USE_FIPS_ENDPOINT` and `AWS_USE_DUALSTACK_ENDPOINT` cannot be combined with a custom STS
+//! endpoint. FIPS endpoints exist only in the US and Canada; elsewhere, the ordinary ones are used.
+//!
+//! In Lambda, each request carries the trace header that Lambda needs to detect recursive loops.
 //!
 #![doc = include_str!("errors.md")]
 //!

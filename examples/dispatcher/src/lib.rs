@@ -1,4 +1,8 @@
 #![doc = include_str!("../README.md")]
+//!
+//! An embedded dispatcher has no admin API, dashboard, API-managed tenants, reloading or replay. It
+//! also cannot release quarantined hooks, serve or delete large bodies, or share rate limits between
+//! nodes. If you need these features, run the whole service with your plugins by calling [`main`].
 #![deny(
     clippy::print_stderr,
     clippy::print_stdout,

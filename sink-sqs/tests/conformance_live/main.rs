@@ -3,6 +3,18 @@
 //! select one. Without them no case runs, and `REQUIRE_LIVE=1` makes that a failure.
 //!
 //! `divergences.rs` lists where an emulator differs from AWS.
+//!
+//! # In an AWS account
+//!
+//! Set `AWS_ENDPOINT_URL_SQS` to use another endpoint. The suite does not expect full responses, or
+//! order on a standard queue, and waits up to 90 seconds for a message count. Its summary names the
+//! cases that need more than SQS promises:
+//!
+//! - `Checked only in part, because counts lag`: these cases need an exact count at one moment.
+//!   They checked only that the count was reached later.
+//! - `Passed only when repeated`: a duplicate or a falsely empty response looks like a fault of the
+//!   consumer, so a consumer case on a standard queue has five attempts. A few entries are normal,
+//!   but a case that appears in most runs suggests a real fault. No other case is repeated.
 
 mod adapter;
 mod divergences;

@@ -100,6 +100,22 @@
 //! - A dead letter gets a new sequence number in a FIFO queue. If the dead-letter queue has been
 //!   deleted, messages stay in their queue.
 //! - A request is malformed if it has a number in quotes or a lone surrogate.
+//!
+//! # Comparison with AWS
+//!
+//! The server was corrected until it agreed with the 146 applicable tests that LocalStack validated
+//! against AWS. That says nothing about behavior that they do not cover. The tests are not part of
+//! this repository, and the comparison is not repeated for each release.
+//!
+//! The tests come from `TestSqsProvider` in `tests/aws/services/sqs/test_sqs.py` of
+//! localstack/localstack at 8b9a79f, which has 171 cases marked `aws.validated`, not counting their
+//! Query protocol variants. The comparison excluded 8 that LocalStack skips and 3 that use its raw
+//! HTTP client. It also excluded 14 that need tags (7), other regions (5), `AddPermission` or
+//! `ListDeadLetterSourceQueues`.
+//!
+//! Each test ran with pytest, boto3 and replacement fixtures against its own `sqs_server`, and long
+//! sleeps advanced the server's clock. Assertions and recorded responses were compared, except for
+//! error messages, host names, generated values and one response in the Query protocol.
 
 mod answer;
 mod clock;
