@@ -44,7 +44,6 @@ mod sdk_config;
 mod sender;
 mod settlement;
 mod skew;
-mod soak;
 #[cfg(feature = "default-chain")]
 mod sources;
 mod telemetry;
