@@ -29,6 +29,7 @@ pub struct ConsumerSettings {
     /// last settlement and after this run's retry delays of up to a minute had elapsed. Each
     /// receive [waits](super::Subscription::limit_wait) for at most two seconds. The consumer also
     /// waits for the deliveries that its circuit breaker holds.
+    /// Delayed messages, those that other consumers hold and, rarely, visible ones can remain.
     pub until_empty: bool,
     /// The backoff after the first failed receive. It doubles up to
     /// [`max_pause`](ConsumerSettings::max_pause). Default 200 ms.

@@ -122,6 +122,9 @@ impl Sender {
     ///
     /// Of a sink's [`DeliveryOptions`](crate::routes::DeliveryOptions), only a fixed `concurrency`
     /// applies.
+    ///
+    /// While a FIFO queue of a route fails with transient errors, later messages of the same groups
+    /// can also wait for it before they reach the route's other sinks.
     #[must_use]
     pub fn for_routes(routes: impl Into<Arc<TenantRoutes>>, source: impl Into<String>) -> Self {
         let target = Target::Routes {
@@ -210,7 +213,8 @@ impl Sender {
     }
 
     /// Waits until all earlier calls of [`send`](Self::send), on any clone, have their results or
-    /// the deadline has passed. Later calls fail with `SinkClosed`. The sinks stay open.
+    /// the deadline has passed. Later calls fail with `SinkClosed`, including that of a spawned
+    /// task which has not called `send` yet. The sinks stay open.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let Shared {
             in_flight,
