@@ -43,8 +43,8 @@ pub(crate) struct NotifySettings {
     pub(crate) sinks: Vec<NamedSink>,
     pub(crate) level: NotifyLevel,
     pub(crate) after: Duration,
-    /// The sinks whose problems are notified separately: those of the file that no tenant has to itself.
-    pub(crate) separate_sinks: BTreeSet<String>,
+    /// The sinks of the file that no tenant has to itself.
+    pub(crate) shared_sinks: BTreeSet<String>,
 }
 
 impl RawNotify {
@@ -87,7 +87,7 @@ impl RawNotify {
             sinks,
             level: self.level,
             after,
-            separate_sinks: configured
+            shared_sinks: configured
                 .keys()
                 .filter(|name| !routes.is_of_one_tenant(name))
                 .cloned()

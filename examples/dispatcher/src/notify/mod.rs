@@ -3,17 +3,22 @@
 //! Notifications bypass the store and the dispatcher, so they can report the store's failure.
 //!
 //! The outages of each shared sink, and the rejections of each source in the configuration file, are
-//! separate problems. The sinks of single tenants and the API-managed sources share one problem per
-//! kind, as do more than three sinks that fail together. A message lists up to 100 sinks, sources and
-//! tenants each. A problem is sent again when it becomes critical, and at a limited rate when it
+//! separate problems. So are those of up to three sinks and three sources of single tenants. Further
+//! ones share one problem per kind, as do more than three sinks that fail together, and stay in it
+//! until they recover. A message lists up to 100 sinks, sources and tenants each.
+//!
+//! A problem is sent again when it becomes critical, and at a limited rate when it
 //! affects a sink, source or tenant that has not been reported. A restart does not repeat a message.
 //!
 //! While a notification is being retried, later changes are not queued: the sink receives the current
 //! state once it works. The failure is itself a warning, which the other notification sinks receive.
 //! After a permanent rejection, that warning lasts until the next success or reload.
 
+mod ending;
 mod machine;
 mod notice;
+mod roles;
+mod scopes;
 mod spread;
 #[cfg(test)]
 mod tests;
@@ -147,7 +152,9 @@ impl Notifier<'_> {
             self.turn = Turn::default();
         }
 
-        let attempts = self.decide(&rules, |machine, context| machine.conclude(context, round));
+        let attempts = self.decide(settings, &rules, |machine, context| {
+            machine.conclude(context, round)
+        });
         // Another node may have sent the notice. A rejection stands until a success or a reload.
         self.inspector
             .store
@@ -172,6 +179,7 @@ impl Notifier<'_> {
 
     fn decide<T>(
         &mut self,
+        settings: &NotifySettings,
         rules: &Rules,
         decide: impl FnOnce(&mut Machine, &Context<'_>) -> T,
     ) -> T {
@@ -181,6 +189,7 @@ impl Notifier<'_> {
             now: self.started.elapsed(),
             unix_ms: services.unix_ms() as i64,
             new_id: &|| services.new_envelope_id(),
+            role_of: &|name| roles::role_of(name, self.inspector, settings),
         };
         decide(&mut self.machine, &context)
     }
@@ -200,10 +209,7 @@ impl Notifier<'_> {
             }
         }
 
-        let problems = self
-            .inspector
-            .scoped_problems(&settings.separate_sinks)
-            .await?;
+        let problems = self.inspector.scoped_problems().await?;
         let mut kinds = problems.iter();
         if let Some(failure) = kinds.find(|it| it.kind == ProblemKind::StoreUnavailable) {
             return Ok(Round::StoreFailed(Box::new(failure.clone())));
@@ -216,7 +222,7 @@ impl Notifier<'_> {
             return self.follow(stored).await;
         }
 
-        let book = self.decide(rules, |machine, context| {
+        let book = self.decide(settings, rules, |machine, context| {
             machine.plan(context, problems, &stored.book)
         });
         if book != stored.book || (store.cluster().is_some() && self.turn.needs_write(now)) {

@@ -7,6 +7,7 @@ use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::HostServices;
 use serde::{Deserialize, Serialize};
 
+use super::roles::{Name, names_in};
 use super::spread::Affected;
 use crate::status::{Level, Problem, ProblemKind as Kind};
 
@@ -36,6 +37,29 @@ impl Problem {
         }
     }
 
+    /// The sink or source of its scope.
+    pub(super) fn owner(&self) -> Option<Name<'_>> {
+        self.scope.as_deref().map(match self.kind {
+            Kind::Rejections | Kind::Quarantine => Name::Source,
+            _ => Name::Sink,
+        })
+    }
+
+    /// Whether a destination does not take hooks.
+    pub(super) fn is_of_delivery(&self) -> bool {
+        matches!(self.topic().kind, Kind::SinkDown | Kind::SinkThrottled)
+    }
+
+    /// Whether a sink or source fails. A pause or a backlog is no failure.
+    pub(super) fn is_failure(&self) -> bool {
+        self.is_of_delivery()
+            || matches!(
+                (self.kind, self.level),
+                (Kind::Rejections | Kind::NotificationFailing, _)
+                    | (Kind::Quarantine, Level::Critical)
+            )
+    }
+
     /// Whether this is a throttle that has become the outage `current`.
     pub(super) fn has_worsened_to(&self, current: &Self) -> bool {
         self.kind == Kind::SinkThrottled
@@ -45,17 +69,7 @@ impl Problem {
 
     /// Whether `current` shows that this problem is not over.
     pub(super) fn is_continued_by(&self, current: &Self) -> bool {
-        if self.topic().kind == Kind::SinkDown && current.kind == Kind::TenantPaused {
-            // Nothing shows whether the sink has recovered.
-            return !self.tenants.is_empty() && self.tenants.is_subset(&current.tenants);
-        }
-        // A sink joins the shared scope when a single tenant is left to use it.
-        let has_joined = current.scope.is_none()
-            && self
-                .scope
-                .as_ref()
-                .is_some_and(|sink| current.sinks.contains(sink));
-        if self.scope != current.scope && !has_joined {
+        if self.scope != current.scope || self.is_failure() && !current.is_failure() {
             return false;
         }
 
@@ -68,8 +82,7 @@ impl Problem {
             && (self.kind != Kind::TenantsFailing || !self.tenants.is_disjoint(&current.tenants));
         match current.kind {
             Kind::SinkDown => true,
-            Kind::DeliveryPaused => !self.sinks.is_disjoint(&current.sinks),
-            Kind::SinkPaused | Kind::SinkThrottled => is_same,
+            Kind::SinkThrottled => is_same,
             // After a restart, a sink that is down can show as one of these.
             Kind::SinkFailing | Kind::BlockedKeys => is_same || is_mild,
             // A tenant that always fails must not hide that the rest of its sink has recovered.
@@ -107,6 +120,34 @@ pub(super) struct Notice {
     #[serde(default)]
     pub(super) reported: Option<BTreeSet<Affected>>,
     pub(super) is_sent: bool,
+}
+
+impl Notice {
+    /// Whether this shared incident has reported the sink or source of `problem` for such a cause.
+    pub(super) fn covers(&self, problem: &Problem) -> bool {
+        let subject = &self.subject;
+        let is_alike =
+            subject.kind == problem.kind || subject.is_of_delivery() && problem.is_of_delivery();
+        let Some(owner) = problem
+            .owner()
+            .filter(|_| is_alike && self.event == Event::Opened)
+        else {
+            return false;
+        };
+
+        // The warning about the whole quarantine also names sources that work.
+        let level = match subject.kind {
+            Kind::Quarantine => Level::Critical,
+            _ => Level::Warning,
+        };
+        match &self.reported {
+            Some(reported) => reported.contains(&Affected {
+                level,
+                name: owner.to_string(),
+            }),
+            None => names_in(subject).any(|name| name == owner),
+        }
+    }
 }
 
 #[derive(Serialize)]

@@ -10,7 +10,7 @@ use crate::status::{Level, Problem};
 /// A sink, source or tenant that has a problem of at least this level.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Affected {
-    level: Level,
+    pub(super) level: Level,
     /// Such as `tenant acme`.
     pub(super) name: String,
 }

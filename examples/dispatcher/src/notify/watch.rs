@@ -7,7 +7,10 @@ use std::time::Duration;
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
 
+use super::ending::{self, Remainder};
 use super::notice::{Event, Notice, Topic};
+use super::roles::{Name, Role};
+use super::scopes;
 use super::spread::{Affected, Changes, affected_by};
 use crate::status::text::names;
 use crate::status::{Level, Problem, ProblemKind as Kind};
@@ -44,6 +47,7 @@ pub(super) struct Context<'a> {
     pub(super) now: Duration,
     pub(super) unix_ms: i64,
     pub(super) new_id: &'a dyn Fn() -> EnvelopeId,
+    pub(super) role_of: &'a dyn Fn(Name<'_>) -> Role,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,12 +135,12 @@ struct Group<'a> {
 }
 
 impl Watch {
-    /// Adds the notices that are due to `book`. `is_known` tells whether `problems` would include a
+    /// Adds the notices that are due to `book`. `is_known` tells whether `observed` would include a
     /// topic if it were present.
     pub(super) fn observe(
         &mut self,
         context: &Context<'_>,
-        problems: &[Problem],
+        observed: &[Problem],
         is_known: impl Fn(&Topic) -> bool,
         book: &mut Book,
     ) {
@@ -152,14 +156,21 @@ impl Watch {
             .sinks
             .iter()
             .filter_map(|it| book.sinks.get(it));
-        let watched = watched.flatten().map(|notice| notice.id);
-        let watched = HashSet::<EnvelopeId>::from_iter(watched);
+        let open = Vec::from_iter(watched.flatten());
+        let watched = HashSet::<EnvelopeId>::from_iter(open.iter().map(|notice| notice.id));
         self.announced.retain(|id, _| watched.contains(id));
 
-        let mut problems = Vec::from_iter(problems.iter().filter(|it| it.level >= Level::Warning));
+        let is_timed = |topic: &Topic| self.present.contains_key(topic);
+        let mut problems = scopes::assign(
+            observed,
+            &open,
+            context.rules.level,
+            context.role_of,
+            is_timed,
+        );
         problems.sort_by_key(|problem| (Reverse(problem.level), problem.kind));
         let mut groups = BTreeMap::new();
-        for &problem in &problems {
+        for problem in &problems {
             let group = groups.entry(problem.topic()).or_insert_with(|| Group {
                 worst: problem,
                 affected: BTreeSet::new(),
@@ -178,14 +189,24 @@ impl Watch {
             self.record_presence(context.now, group.worst);
         }
 
+        let paused = ending::paused(observed);
         for sink in &context.rules.sinks {
             let stored = book.sinks.remove(sink).unwrap_or_default().into_iter();
             let mut notices = BTreeMap::from_iter(stored.map(|it| (it.subject.topic(), it)));
             continue_throttles(&mut notices, &groups);
             for (topic, notice) in &mut notices {
-                self.resolve(context, &problems, is_known(topic), notice);
-                if let Some(group) = groups.get(topic) {
-                    self.record_changes(context, group, is_known(topic), notice);
+                let rest = Remainder::of(notice, observed, &paused, context.role_of);
+                self.resolve(context, &problems, &rest, is_known(topic), notice);
+
+                let mut current = rest.affected;
+                current.extend(
+                    groups
+                        .get(topic)
+                        .into_iter()
+                        .flat_map(|it| it.affected.iter().cloned()),
+                );
+                if rest.keeps_open || groups.contains_key(topic) {
+                    self.record_changes(context, &current, is_known(topic), notice);
                 }
             }
             drop_partial_resolutions(&mut notices);
@@ -199,6 +220,7 @@ impl Watch {
                     let key = (
                         group.worst.kind,
                         group.worst.level,
+                        topic.scope.is_some(),
                         last.map(|it| it.problem_id),
                     );
                     batches.entry(key).or_default().push(notice);
@@ -241,14 +263,14 @@ impl Watch {
     fn record_changes(
         &mut self,
         context: &Context<'_>,
-        group: &Group<'_>,
+        current: &BTreeSet<Affected>,
         is_known: bool,
         notice: &mut Notice,
     ) {
         if notice.event == Event::Resolved || !notice.is_sent {
             return;
         }
-        let (now, current) = (context.now, &group.affected);
+        let now = context.now;
         let reported = notice.reported.get_or_insert_with(|| current.clone());
         let changes = &mut self.announced.entry(notice.id).or_default().changes;
 
@@ -307,6 +329,10 @@ impl Watch {
         }
         subject.truncate(MAX_STORED_NAMES);
 
+        // Those that are paused still belong to it.
+        let mut reported = last.and_then(|it| it.reported.clone()).unwrap_or_default();
+        reported.extend(group.affected.iter().cloned());
+
         let id = (context.new_id)();
         self.announced.entry(id).or_default().was_seen = true;
         Some(Notice {
@@ -319,7 +345,7 @@ impl Watch {
             at: context.unix_ms,
             subject,
             lowest_count: problem.count,
-            reported: Some(group.affected.clone()),
+            reported: Some(reported),
             is_sent: false,
         })
     }
@@ -327,7 +353,8 @@ impl Watch {
     fn resolve(
         &mut self,
         context: &Context<'_>,
-        problems: &[&Problem],
+        problems: &[Problem],
+        rest: &Remainder,
         is_known: bool,
         notice: &mut Notice,
     ) {
@@ -335,13 +362,13 @@ impl Watch {
             return;
         }
         let timers = self.announced.entry(notice.id).or_default();
-        if let Some(current) = problems
+        let current = problems
             .iter()
-            .find(|it| notice.subject.is_continued_by(it))
-        {
-            if current.kind == Kind::DeadLetters {
-                notice.lowest_count = notice.lowest_count.min(current.count);
-            }
+            .find(|it| notice.subject.is_continued_by(it));
+        if let Some(current) = current.filter(|it| it.kind == Kind::DeadLetters) {
+            notice.lowest_count = notice.lowest_count.min(current.count);
+        }
+        if current.is_some() || rest.keeps_open {
             timers.was_seen = true;
             timers.absent_since = None;
             return;
@@ -355,6 +382,8 @@ impl Watch {
             false => context.rules.after.max(WARM_UP),
         };
         if context.now - *timers.absent_since.get_or_insert(context.now) >= required {
+            let reason = ending::explain(&notice.subject, problems, context.role_of);
+            notice.subject.summary.extend(reason);
             notice.id = (context.new_id)();
             notice.event = Event::Resolved;
             notice.at = context.unix_ms;
@@ -386,30 +415,16 @@ fn continue_throttles(notices: &mut BTreeMap<Topic, Notice>, groups: &BTreeMap<T
 /// that it can end and open again on its own.
 fn merge(batch: &mut [Notice]) {
     let first = batch[0].clone();
-    let others = batch.len() - 1;
-    let noun = match first.subject.kind {
-        Kind::Rejections | Kind::Quarantine => "sources",
-        _ => "sinks",
-    };
-    let summary = format!(
-        "{} At least {others} more {noun} have the same problem.",
-        first.subject.summary
-    );
-
-    let mut whole = first.subject.clone();
-    batch
-        .iter()
-        .for_each(|notice| whole.include(&notice.subject));
+    let mut whole = scopes::combine(&Vec::from_iter(batch.iter().map(|it| &it.subject)));
     whole.truncate(MAX_STORED_NAMES);
-    batch[0].subject = whole;
+    batch[0].subject.clone_from(&whole);
 
-    let count = batch.iter().map(|notice| notice.subject.count).sum();
     for notice in batch {
         notice.problem_id = first.problem_id;
         notice.is_sent = notice.id != first.id;
         let subject = &mut notice.subject;
-        subject.summary.clone_from(&summary);
-        subject.count = count;
+        subject.summary.clone_from(&whole.summary);
+        subject.count = whole.count;
         (subject.sink, subject.source_id, subject.tenant_id) = (None, None, None);
     }
 }

@@ -103,7 +103,10 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
             "the source or tenant does not exist",
             "If it should exist, create or restore it. Otherwise correct or remove the sender's URL.",
         ),
-        "source_unavailable" => ("the source cannot be loaded", "Repair its definition."),
+        "source_unavailable" => (
+            "the source cannot be loaded",
+            "If `dispatcher tenants list --broken` still lists it, repair its definition.",
+        ),
         "method_not_allowed" => ("the method is not POST", "Check the sender's settings."),
         "payload_too_large" => (
             "the body is too large",

@@ -46,7 +46,6 @@ mod tests;
 pub(crate) mod text;
 mod types;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dispatch_api::dispatch::Dispatcher;
@@ -111,15 +110,9 @@ impl Inspector {
         Ok(status)
     }
 
-    /// The problems of the status, with separate ones for these sinks and each source of the file.
-    pub(crate) async fn scoped_problems(
-        &self,
-        sinks: &BTreeSet<String>,
-    ) -> Result<Vec<Problem>, StoreError> {
-        let snapshot = self.gather(None).await?;
-        let sources = self.live.sources().load();
-        let is_of_file = |id: &str| scoped::is_file_source(id, &sources);
-        Ok(scoped::problems(&snapshot, sinks, is_of_file))
+    /// The problems of the status, with separate ones for each sink and source.
+    pub(crate) async fn scoped_problems(&self) -> Result<Vec<Problem>, StoreError> {
+        Ok(scoped::problems(&self.gather(None).await?))
     }
 
     pub(crate) async fn sink_status(&self, name: &str) -> Result<Option<SinkStatus>, StoreError> {

@@ -27,6 +27,7 @@ const REPEATED: i64 = 5;
 const QUIET_MS: i64 = 5 * 60_000;
 /// The rejections of a store outage end with it, so a shorter time proves the recovery.
 const OUTAGE_QUIET_MS: i64 = 10_000;
+const UNREGISTER: &str = "They end when the webhook is removed at the sender.";
 const REDELIVER: &str = "Request a redelivery from senders that do not retry.";
 
 /// One problem per source and reason, and one for the whole quarantine.
@@ -73,7 +74,7 @@ pub(super) fn is_unresolved(rejected: &Rejections, now: i64) -> bool {
     is_of_source && level(rejected, now) == Level::Critical
 }
 
-fn is_by_store(rejected: &Rejections) -> bool {
+pub(super) fn is_by_store(rejected: &Rejections) -> bool {
     rejected.reason == "store_unavailable"
 }
 
@@ -140,9 +141,10 @@ impl NotFound {
     pub(super) fn describe(self, group: &[Rejections], now: i64) -> Problem {
         let group = Vec::from_iter(group);
         let paths = group.iter().filter_map(|it| it.source_id.as_deref());
-        let named = set_of(paths.filter_map(|path| match self {
-            Self::ConfiguredLater => Some(path),
-            _ => tenant_of(path),
+        let is_of_tenants = matches!(self, Self::Undeclared | Self::Deleted);
+        let named = set_of(paths.filter_map(|path| match is_of_tenants {
+            true => tenant_of(path),
+            false => Some(path),
         }));
 
         let (kind, what, advice) = match self {
@@ -158,7 +160,17 @@ impl NotFound {
             Self::Deleted => (
                 ProblemKind::UnknownTenant,
                 "a deleted tenant",
-                "They end when the webhook is removed at the sender.".to_owned(),
+                UNREGISTER.to_owned(),
+            ),
+            Self::SourceDeleted => (
+                ProblemKind::Rejections,
+                "a deleted source",
+                UNREGISTER.to_owned(),
+            ),
+            Self::Repaired => (
+                ProblemKind::Rejections,
+                "a source that has been repaired since",
+                REDELIVER.to_owned(),
             ),
             Self::ConfiguredLater => (
                 ProblemKind::UnknownSource,
@@ -167,7 +179,11 @@ impl NotFound {
             ),
         };
 
-        let (count, level) = (total(&group), Level::warning_if(self == Self::Undeclared));
+        let is_recent = group
+            .iter()
+            .any(|it| now - it.last_at < REJECTION_WINDOW_MS);
+        let needs_action = self == Self::Undeclared || self == Self::SourceDeleted && is_recent;
+        let (count, level) = (total(&group), Level::warning_if(needs_action));
         let (requests, period) = (counted(count, "rejected request"), period(&group, now));
         let list = names(&named, named.len());
         let summary = format!("{requests} in the last {period} named {what}: {list}.");
@@ -175,13 +191,13 @@ impl NotFound {
             command: Some(COMMAND.to_owned()),
             count,
             ..Problem::new(kind, level, summary, advice)
-                .with_tenants(named.iter().filter(|_| self != Self::ConfiguredLater))
+                .with_tenants(named.iter().filter(|_| is_of_tenants))
         }
     }
 }
 
 /// The tenant of `TENANT/SOURCE`, or of the id `TENANT.NAME`.
-fn tenant_of(path: &str) -> Option<&str> {
+pub(super) fn tenant_of(path: &str) -> Option<&str> {
     Some(path.split_once('/').or(path.split_once('.'))?.0)
 }
 
@@ -192,7 +208,7 @@ fn period(group: &[&Rejections], now: i64) -> &'static str {
     if is_recent { "hour" } else { "24 hours" }
 }
 
-fn is_stray(rejected: &Rejections, now: i64) -> bool {
+pub(super) fn is_stray(rejected: &Rejections, now: i64) -> bool {
     match &*rejected.reason {
         // A source that worked until recently may have been removed by mistake.
         "unknown_source" => rejected.last_hook_at.is_none_or(|at| now - at > DAY_MS),
@@ -269,7 +285,7 @@ fn describe_quarantine(quarantine: &Quarantine, held: &[Vec<&Rejections>]) -> Op
     let (requests, verb) = (counted(count, "request"), is_or_are(count));
     let summary = format!("{requests} failed verification and {verb} quarantined.");
 
-    let advice = match held.iter().max_by_key(|group| total(group)) {
+    let mut advice = match held.iter().max_by_key(|group| total(group)) {
         None => "If a secret is wrong, correct it and release them. Otherwise discard them.".into(),
         Some(group) => {
             let Advice { cause, remedy } = advice(group);
@@ -285,6 +301,12 @@ fn describe_quarantine(quarantine: &Quarantine, held: &[Vec<&Rejections>]) -> Op
             )
         }
     };
+    if !quarantine.deleted.is_empty() {
+        advice += &format!(
+            " The requests to {} cannot be released unless you restore their source.",
+            names(&quarantine.deleted, quarantine.deleted.len())
+        );
+    }
 
     // Older requests in the quarantine may have another source or tenant.
     let only = held

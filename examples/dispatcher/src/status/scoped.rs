@@ -1,20 +1,15 @@
-//! The problems of the status, without merging the sinks and sources of the file.
+//! The problems of the status, without merging those of different sinks or sources.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::assess::{Assessment, assess};
 use super::problem::{Level, Problem, ProblemKind as Kind};
 use super::snapshot::{Quarantine, Snapshot};
-use super::{rejections, sink_problems};
-use crate::ingest::Sources;
+use super::{SinkHealth, rejections, sink_problems};
 use crate::model::Rejections;
 
 /// Omits the rejections that the store's failure caused, because that is a problem of its own.
-pub(super) fn problems(
-    snapshot: &Snapshot,
-    separate_sinks: &BTreeSet<String>,
-    is_file_source: impl Fn(&str) -> bool,
-) -> Vec<Problem> {
+pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     let Assessment { status, sinks } = assess(snapshot);
     let mut found = status.problems;
     found.retain(|problem| !is_derived_by_scope(problem));
@@ -25,22 +20,31 @@ pub(super) fn problems(
         problem.scope.clone_from(&problem.sink);
     }
 
-    let total = sinks.len();
-    found.extend(by_scope(
-        sinks,
-        |sink| separate_sinks.get(&sink.status.name).cloned(),
-        |sinks| sink_problems::of_sinks(&sinks, total),
-    ));
+    for sink in &sinks {
+        let problems = sink_problems::of_sinks(std::slice::from_ref(sink), sinks.len());
+        let problems = problems.into_iter().filter(|it| it.level >= Level::Warning);
+        found.extend(in_scope(problems, Some(&sink.status.name)));
+    }
+
+    // An incident stays open while its sink is paused, even if only through its tenant or the nodes.
+    let paused = sinks.iter().map(|sink| &sink.status);
+    let paused = paused.filter(|it| it.state == SinkHealth::Paused && it.kind.is_some());
+    found.push(
+        Problem::new(Kind::SinkPaused, Level::Info, "", "").with_sinks(paused.map(|it| &it.name)),
+    );
 
     if let Some(records) = &snapshot.records {
-        found.extend(of_sources(&records.rejected, &is_file_source, status.at));
-        found.extend(by_scope(
-            records.quarantine.streaks.clone(),
-            |(id, _)| is_file_source(id).then(|| id.clone()),
-            |streaks| {
-                rejections::only_quarantining(&streaks.into_iter().collect(), &records.rejected)
-            },
-        ));
+        found.extend(of_sources(&records.rejected, status.at));
+        let not_found = records
+            .not_found
+            .iter()
+            .map(|(cause, group)| cause.describe(group, status.at));
+        found.extend(not_found.filter(is_derived_by_scope));
+        for (id, count) in &records.quarantine.streaks {
+            let problem =
+                rejections::only_quarantining(&[(id.clone(), *count)].into(), &records.rejected);
+            found.extend(in_scope(problem, Some(id)));
+        }
     }
     found
 }
@@ -62,40 +66,28 @@ fn is_derived_by_scope(problem: &Problem) -> bool {
     }
 }
 
-/// Derives the problems of each scope from its own items.
-fn by_scope<T, P: IntoIterator<Item = Problem>>(
-    items: impl IntoIterator<Item = T>,
-    scope_of: impl Fn(&T) -> Option<String>,
-    derive: impl Fn(Vec<T>) -> P,
-) -> Vec<Problem> {
-    let mut scopes = BTreeMap::<_, Vec<T>>::new();
-    for item in items {
-        scopes.entry(scope_of(&item)).or_default().push(item);
-    }
-    let mut found = Vec::new();
-    for (scope, items) in scopes {
-        found.extend(derive(items).into_iter().map(|problem| Problem {
-            scope: scope.clone(),
-            ..problem
-        }));
-    }
-    found
-}
-
-/// The id of an API-managed source is `TENANT.NAME`.
-pub(super) fn is_file_source(id: &str, sources: &Sources) -> bool {
-    sources.find(None, id).is_ok_and(|found| {
-        let prefix = id.split_once('.').map(|(prefix, _)| prefix);
-        prefix.is_none() || prefix != found.source.tenant()
+fn in_scope(
+    problems: impl IntoIterator<Item = Problem>,
+    scope: Option<&String>,
+) -> impl Iterator<Item = Problem> {
+    problems.into_iter().map(move |problem| Problem {
+        scope: scope.cloned(),
+        ..problem
     })
 }
 
-fn of_sources(all: &[Rejections], is_of_file: impl Fn(&str) -> bool, now: i64) -> Vec<Problem> {
-    let mut found = by_scope(
-        all.iter().filter(|it| !it.quarantined).cloned(),
-        |rejected| rejected.source_id.clone().filter(|id| is_of_file(id)),
-        |rejected| rejections::problems(&rejected, &Quarantine::default(), now),
-    );
+fn of_sources(all: &[Rejections], now: i64) -> Vec<Problem> {
+    let mut by_source = BTreeMap::<_, Vec<_>>::new();
+    for rejected in all.iter().filter(|it| !it.quarantined) {
+        let group = by_source.entry(rejected.source_id.as_ref()).or_default();
+        group.push(rejected.clone());
+    }
+
+    let mut found = Vec::new();
+    for (source, rejected) in by_source {
+        let problems = rejections::problems(&rejected, &Quarantine::default(), now);
+        found.extend(in_scope(problems, source));
+    }
     found.retain(|problem| problem.kind == Kind::Rejections);
     found
 }
@@ -105,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejections_are_scoped_by_file_source_and_omit_those_of_the_store() {
+    fn rejections_are_scoped_by_source_and_omit_those_of_the_store() {
         let all = [
             ("acme.shop", "no_match"),
             ("github", "no_match"),
@@ -125,8 +117,8 @@ mod tests {
             advice: String::new(),
             sample: None,
         });
-        let found = of_sources(&all, |id| !id.contains('.'), 0);
+        let found = of_sources(&all, 0);
         let scopes = Vec::from_iter(found.iter().map(|it| it.scope.as_deref()));
-        assert_eq!(scopes, [None, Some("github"), Some("stripe")]);
+        assert_eq!(scopes, ["acme.shop", "github", "stripe"].map(Some));
     }
 }

@@ -64,7 +64,7 @@ pub(super) struct SinksSnapshot {
 pub(super) struct Records {
     pub(super) quarantine: Quarantine,
     pub(super) rejected: Vec<Rejections>,
-    /// The 404s with a known cause. `rejected` omits them.
+    /// The requests that reached no source, for a known cause. `rejected` omits them.
     pub(super) not_found: BTreeMap<NotFound, Vec<Rejections>>,
     /// The enqueued hooks that lack a route.
     pub(super) unrouted: Vec<Unrouted>,
@@ -77,13 +77,17 @@ pub(super) struct Records {
     pub(super) rollout: Option<Rollout>,
 }
 
-/// Why a request got 404.
+/// Why a request reached no source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NotFound {
     /// The source is shared, and the tenant is not declared.
     Undeclared,
     /// The tenant was deleted through the API.
     Deleted,
+    /// The tenant's own source was deleted.
+    SourceDeleted,
+    /// The source could not be loaded, and now every node has it.
+    Repaired,
     /// The request arrived before its source or tenant was configured on that node. The newest file
     /// has both, so only a redelivery is needed.
     ConfiguredLater,
@@ -94,6 +98,8 @@ pub(super) struct Quarantine {
     pub(super) size: i64,
     /// The sources that have requests in it.
     pub(super) sources: BTreeSet<String>,
+    /// Those of them that no longer exist.
+    pub(super) deleted: BTreeSet<String>,
     /// For sources that have accepted a hook, the number of requests quarantined since the last one.
     pub(super) streaks: BTreeMap<String, i64>,
 }

@@ -110,11 +110,12 @@ pub(crate) struct Retry {
 pub(crate) struct History {
     /// Zero if no success has followed a failure.
     pub(crate) delivered_at: i64,
-    /// The first attempt of its oldest retry, moved forward by the length of any pause.
+    /// The first attempt of its oldest retry or recent dead letter, moved forward by any pause.
     pub(crate) retrying_since: Option<i64>,
     /// The time of its last dead letter that is between [`DOWN_AFTER_MS`] and an hour old.
     pub(crate) earlier_dead_letter_at: Option<i64>,
-    /// The time of the first such dead letter.
+    /// The time of the first such dead letter, or its first attempt if the lane has several and no
+    /// success since.
     pub(crate) first_dead_letter_at: Option<i64>,
     /// The number of its later dead letters.
     pub(crate) recent_dead_letters: i64,

@@ -1,6 +1,7 @@
 //! A sink that fails during a configured time, and records the hooks that it accepts at other times.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,8 @@ pub(super) const START_MS: u64 = 1_800_000_000_000;
 thread_local! {
     /// A paused runtime has one thread, so tests do not share these.
     pub(super) static DELIVERED: RefCell<Vec<Envelope>> = const { RefCell::new(Vec::new()) };
+    /// The tenants whose hooks fail now, at any sink and regardless of its options.
+    pub(super) static FAULTS: RefCell<BTreeMap<String, Fault>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, JsonSchema)]
@@ -29,6 +32,7 @@ pub(super) enum Fault {
     MissingQueue,
     DeniedKey,
     Rejection,
+    MessageTooLarge,
     /// It accepts a hook every 30 seconds, which is less than a tenant sends.
     ThrottleButDeliver,
     /// Each delivery succeeds after a second.
@@ -78,10 +82,13 @@ impl Sink for FaultySink {
             is_total,
         } = &self.options;
         let second = (self.services.unix_ms() - START_MS) / 1_000;
-        if !((*from..*until).contains(&second) && (*is_total || hook.tenant_id() == Some("acme"))) {
+        let is_due =
+            (*from..*until).contains(&second) && (*is_total || hook.tenant_id() == Some("acme"));
+        let injected = FAULTS.with_borrow(|all| all.get(hook.tenant_id()?).copied());
+        let Some(fault) = injected.or(is_due.then_some(*fault)) else {
             DELIVERED.with_borrow_mut(|all| all.push(hook.clone()));
             return Ok(Receipt::new());
-        }
+        };
 
         let (code, text, outcome) = (format!("{fault:?}"), queue.clone(), Outcome::NotStored);
         Err(match fault {
@@ -100,7 +107,7 @@ impl Sink for FaultySink {
             Fault::Unavailable => SinkError::transient(outcome, code, text).with_status(503),
             Fault::MissingQueue => SinkError::config(code, text),
             Fault::DeniedKey => SinkError::config(code, text).with_grace_period(),
-            Fault::Rejection => SinkError::permanent(code, text),
+            Fault::Rejection | Fault::MessageTooLarge => SinkError::permanent(code, text),
         })
     }
 

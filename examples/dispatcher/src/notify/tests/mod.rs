@@ -1,7 +1,10 @@
 mod alarms;
+mod customers;
 mod faulty;
 mod histories;
+mod incidents;
 mod node;
+mod outages;
 mod timing;
 mod world;
 

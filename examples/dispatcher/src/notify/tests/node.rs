@@ -156,17 +156,13 @@ impl Node {
     }
 
     pub(super) async fn problems(&self) -> Vec<Problem> {
-        let settings = self.inspector.live.notify_settings().unwrap();
         self.inspector
             .store
             .backend()
             .flush_activity()
             .await
             .unwrap();
-        self.inspector
-            .scoped_problems(&settings.separate_sinks)
-            .await
-            .unwrap()
+        self.inspector.scoped_problems().await.unwrap()
     }
 
     pub(super) async fn stop(self) {

@@ -59,13 +59,13 @@ fn reject(site: &Site, count: usize, reason: &'static str, status: u16) {
     }
 }
 
-async fn kinds(node: &Node) -> Vec<(Level, Kind)> {
+pub(super) async fn kinds(node: &Node) -> Vec<(Level, Kind)> {
     let problems = node.status().await.problems;
     problems.iter().map(|it| (it.level, it.kind)).collect()
 }
 
 /// The notifications since the last call. Only they have an event type.
-fn notifications() -> Vec<Value> {
+pub(super) fn notifications() -> Vec<Value> {
     let hooks = DELIVERED.take().into_iter();
     let hooks = hooks.filter(|it| it.event_type().is_some());
     hooks

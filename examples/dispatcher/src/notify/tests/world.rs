@@ -9,6 +9,7 @@ use dispatch_api::message::EnvelopeId;
 
 use crate::notify::machine::{Attempt, Machine, Round};
 use crate::notify::notice::Notice;
+use crate::notify::roles::Role;
 use crate::notify::unresponsive_store;
 use crate::notify::watch::{Book, Context, Rules};
 use crate::status::{Level, Problem};
@@ -176,6 +177,7 @@ impl World {
             now: self.now(),
             unix_ms: self.now().as_millis() as i64,
             new_id: &|| EnvelopeId::v7(self.ids.replace(self.ids.get() + 1), &[0; 10]),
+            role_of: &|_| Role::Shared,
         };
         let failed = Round::StoreFailed(Box::new(unresponsive_store()));
         let round = match self.store {

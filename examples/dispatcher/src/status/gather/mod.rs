@@ -1,6 +1,7 @@
 //! Reads a snapshot from the store, the dispatcher and the configuration.
 
 mod counted;
+mod outdated;
 mod retries;
 mod unresolved;
 
@@ -31,7 +32,7 @@ const MAX_COUNTED_DEAD_LETTERS: usize = 10_000;
 const MAX_EXAMINED_DEAD_LETTERS: usize = 20_000;
 /// The most enqueued hooks of one tenant that a read examines.
 const MAX_EXAMINED_UNROUTED: usize = 100_000;
-/// Each source whose quarantined requests are counted costs a query.
+/// Each source whose quarantine or deletion is examined costs a query.
 const MAX_EXAMINED_SOURCES: usize = 50;
 
 #[derive(Debug, Default)]
@@ -56,12 +57,20 @@ impl Inspector {
         let sinks = self.gather_sinks(None).await?;
         let (now, counts) = (sinks.overview.now, store.counts());
         let (records, owner) = match tenant.map(|name| self.current(name)) {
-            Some(tenant) => (
-                Some(self.records_of(&tenant, now).await?),
-                Some(self.owner(tenant, &sinks.overview).await?),
-            ),
+            Some(tenant) => {
+                let records = self.records_of(&tenant, now).await?;
+                let records = self.without_outdated(records, &sinks.notes, now).await?;
+                (
+                    Some(records),
+                    Some(self.owner(tenant, &sinks.overview).await?),
+                )
+            }
             None => {
-                let records = timeout(QUERY_TIMEOUT, self.records(now)).await;
+                let read = async {
+                    let records = self.records(now).await?;
+                    self.without_outdated(records, &sinks.notes, now).await
+                };
+                let records = timeout(QUERY_TIMEOUT, read).await;
                 (records.ok().and_then(Result::ok), None)
             }
         };
@@ -220,6 +229,7 @@ impl Inspector {
                     .map(|(id, _)| id.clone())
                     .collect(),
                 streaks: self.streaks(usage, None).await?,
+                ..Quarantine::default()
             },
             rejected,
             not_found,
@@ -247,7 +257,7 @@ impl Inspector {
         let mut quarantine = Quarantine {
             size,
             sources,
-            streaks: BTreeMap::new(),
+            ..Quarantine::default()
         };
         let usage = quarantine
             .sources

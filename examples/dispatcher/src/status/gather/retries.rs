@@ -7,6 +7,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::QUERY_TIMEOUT;
+use crate::model::Lives;
+use crate::reload::Live;
 use crate::status::Inspector;
 use crate::store::report::Retries;
 use crate::store::{Overview, SinkState};
@@ -47,10 +49,14 @@ impl Inspector {
                 return;
             }
             let (store, latest) = (self.store.clone(), Arc::clone(&cache.latest));
+            let live = self.live.clone();
             // A read that outlasts this request serves the next one.
             let read = tokio::spawn(async move {
                 match store.backend().retries(MAX_EXAMINED).await {
-                    Ok(retries) => latest.store(Some(Arc::new(retries))),
+                    Ok(mut retries) => {
+                        forget_deleted(&mut retries, &live, &**store.router().state);
+                        latest.store(Some(Arc::new(retries)));
+                    }
                     Err(error) => tracing::debug!(%error, "cannot read the pending retries"),
                 }
                 drop(reading);
@@ -62,6 +68,17 @@ impl Inspector {
             _ = timeout(QUERY_TIMEOUT, refresh).await;
         }
         cache.get(now, MAX_AGE_MS)
+    }
+}
+
+/// The dead letters of a deleted sink or tenant are no outage, and no success could end it.
+fn forget_deleted(retries: &mut Retries, live: &Live, lives: &impl Lives) {
+    for (sink, lanes) in &mut retries.histories {
+        let exists = live.sink(sink).is_some();
+        lanes.retain(|tenant, lane| {
+            let failed_at = lane.error.as_ref().map_or(0, |error| error.at);
+            lane.pending > 0 || exists && lives.life(tenant).has_time(failed_at)
+        });
     }
 }
 

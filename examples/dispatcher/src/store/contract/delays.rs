@@ -7,6 +7,7 @@ use crate::model::Cutoff;
 
 on_both_stores!(
     an_erasure_covers_a_success_after_its_cutoff,
+    dead_letters_count_from_their_first_attempt_unless_they_are_too_large,
     the_history_of_a_lane_outlasts_its_node,
     the_retries_of_one_tenant_hide_no_other,
     unrouted_hooks_are_counted_up_to_a_limit_for_each_tenant
@@ -103,6 +104,21 @@ async fn an_erasure_covers_a_success_after_its_cutoff(store: Fixture) {
     assert_eq!(Vec::from_iter(tenants), ["globex"]);
 }
 
+async fn dead_letters_count_from_their_first_attempt_unless_they_are_too_large(store: Fixture) {
+    for tenant in ["acme", "acme", "globex", "globex"] {
+        let hook = hook_of(tenant, "github", "{}", &["main"]);
+        store.add_ended(hook, dead()).await;
+    }
+    let enlarge = "UPDATE deliveries SET code = 'MessageTooLarge' WHERE tenant = 'globex'";
+    store.tamper(enlarge, Vec::new()).await;
+
+    let lanes = &store.retries(100).await.unwrap().histories["main"];
+    let starts = lanes
+        .iter()
+        .map(|(tenant, it)| (&**tenant, it.retrying_since));
+    assert_eq!(Vec::from_iter(starts), [("acme", Some(1))]);
+}
+
 async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     let hook = |tenant| hook_of(tenant, "github", "{}", &["main"]);
     store.add_ended(hook("acme"), dead()).await;
@@ -123,7 +139,7 @@ async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     let (acme, globex) = (&lanes["acme"], &lanes["globex"]);
     assert_eq!([acme.pending, acme.recent_dead_letters], [1, 2]);
     assert!(acme.earlier_dead_letter_at.is_some());
-    assert_eq!(acme.first_dead_letter_at, acme.earlier_dead_letter_at);
+    assert_eq!(acme.first_dead_letter_at, Some(1));
     assert_eq!(acme.delivered_at, 0);
     assert_eq!([globex.pending, globex.recent_dead_letters], [2, 0]);
     assert_eq!(globex.retrying_since, Some(1));

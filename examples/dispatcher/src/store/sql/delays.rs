@@ -19,6 +19,9 @@ use crate::tenant::sql::lane_tenant;
 
 /// An older dead letter is not the beginning of a current outage.
 const MAX_DEAD_LETTER_AGE_MS: i64 = 3_600_000;
+/// The codes of the dead letters that are no evidence of an outage, as an SQL list.
+const UNRELATED_CODES: &str =
+    "'MessageTooLarge', 'HeadersTooLarge', 'TenantRemoved', 'RouteRemoved'";
 
 #[async_trait]
 impl<D: Storage> Delays for D {
@@ -130,13 +133,14 @@ fn last_due_retries() -> String {
 fn last_dead_letters(limit: usize) -> String {
     with_details(&format!(
         "latest AS MATERIALIZED (
-             SELECT sink, tenant, hook, due, attempts, code FROM deliveries
+             SELECT sink, tenant, hook, due, attempts, code, nullif(first_at, 0) AS tried_at FROM deliveries
              WHERE state = {Dead} AND due > $1 AND due <= $2 ORDER BY due DESC LIMIT {limit}),
          ranked AS (
              SELECT sink, tenant, hook, due AS first_at, count(*) OVER (PARTITION BY sink, tenant) AS dead,
                  min(due) OVER (PARTITION BY sink, tenant) AS first_dead_at,
+                 min(tried_at) OVER (PARTITION BY sink, tenant) AS first_tried_at,
                  row_number() OVER (PARTITION BY sink, tenant ORDER BY due DESC) AS place
-             FROM latest WHERE attempts > 0 AND code <> '{BY_OPERATOR}'),
+             FROM latest WHERE attempts > 0 AND code NOT IN ('{BY_OPERATOR}', {UNRELATED_CODES})),
          r AS MATERIALIZED (SELECT * FROM ranked WHERE place = 1)"
     ))
 }
@@ -192,11 +196,19 @@ async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize
     };
 
     for row in db.read(recent).await?.iter().filter(is_current) {
-        add_history(db, retries, row)?.recent_dead_letters += row.get::<i64>("dead")?;
+        let history = add_history(db, retries, row)?;
+        let tried_at = row.get::<Option<i64>>("first_tried_at")?;
+        history.retrying_since = history.retrying_since.into_iter().chain(tried_at).min();
+        history.recent_dead_letters += row.get::<i64>("dead")?;
     }
     for row in db.read(earlier).await?.iter().filter(is_current) {
         let history = add_history(db, retries, row)?;
-        history.first_dead_letter_at = row.get("first_dead_at")?;
+        // The retries of a single hook may have failed for a reason of its own.
+        let is_backlog = history.recent_dead_letters + row.get::<i64>("dead")? > 1;
+        let tried_at = row.get::<Option<i64>>("first_tried_at")?;
+        let tried_at = tried_at.filter(|at| is_backlog && *at > history.delivered_at);
+        history.first_dead_letter_at = tried_at.or(row.get("first_dead_at")?);
+
         let at = &mut history.earlier_dead_letter_at;
         *at = (*at).max(row.get("first_at")?);
     }
