@@ -3,6 +3,10 @@
 //! Three kinds of limit apply: the memory limits in the settings, the budgets that slow or failing
 //! lanes share, and each lane's window. A *lane* is the deliveries of one tenant at one sink, and
 //! its *window* is the number of deliveries that the scheduler lets one claim add to it.
+//!
+//! A lane counts as fast until its requests are overdue, and by then it may have claimed its whole
+//! backlog. The budgets cannot take that back, so the last quarter of the capacity is a *reserve*
+//! for lanes that hold little, whatever their class is.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,9 +20,14 @@ use crate::routes::RouteSnapshot;
 const MAX_TENANT_DELIVERIES: usize = 1_024;
 /// One lane may hold at most `max_inflight_bytes` divided by this.
 const TENANT_BYTES_DIVISOR: usize = 4;
-/// A lane must leave some of its sink's capacity free for other tenants. That headroom is the
-/// number of deliveries that the lane holds, divided by this constant.
-const TENANT_HEADROOM_DIVISOR: usize = 4;
+/// The reserve is the capacity divided by this.
+const RESERVE_DIVISOR: usize = 4;
+/// A lane may claim from the reserve while it holds less than its sink's room divided by this.
+/// Bytes are divided more finely, because one large hook can far exceed a share.
+const RESERVE_SHARES: Load = Load {
+    deliveries: 64,
+    bytes: 128,
+};
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
 /// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
 /// share of a faster class (the Containment invariant in `scheduler`).
@@ -116,14 +125,11 @@ impl Capacity {
             held.deliveries >= limit.deliveries - limit.deliveries / 4
                 || held.bytes >= limit.bytes - limit.bytes / 4
         };
-        let lane_limit = Load {
-            deliveries: MAX_TENANT_DELIVERIES,
-            bytes: self.max.bytes / TENANT_BYTES_DIVISOR,
-        };
+        let lane_limit = self.lane_limit();
 
         self.is_scarce()
             || self.sinks.iter().any(|(name, sink)| {
-                // As in `left_at`, a sink's own deliveries count twice.
+                // As in `Load::room`, a sink's own deliveries count twice.
                 let mut counted = self.held;
                 counted.add(sink.held);
                 let mut lanes = sink.tenants.iter();
@@ -137,17 +143,65 @@ impl Capacity {
         self.routes.as_ref()
     }
 
-    /// Returns how many more deliveries may be claimed for a sink. A sink never holds more capacity
-    /// than remains free for all other sinks, so that one sink cannot use all of it.
-    pub(super) fn left_at(&self, sink: &str) -> usize {
+    fn held_at(&self, sink: &str) -> Load {
+        self.sinks
+            .get(sink)
+            .map(|sink| sink.held)
+            .unwrap_or_default()
+    }
+
+    fn held_by(&self, sink: &str, tenant: &str) -> Load {
         let held = self
             .sinks
             .get(sink)
-            .map(|sink| sink.held)
-            .unwrap_or_default();
-        let mut room = Load::room(self.max, self.held, held);
+            .and_then(|sink| sink.tenants.get(tenant));
+        held.copied().unwrap_or_default()
+    }
+
+    fn lane_limit(&self) -> Load {
+        Load {
+            deliveries: MAX_TENANT_DELIVERIES,
+            bytes: (self.max.bytes / TENANT_BYTES_DIVISOR).max(1),
+        }
+    }
+
+    /// Returns the part of the shared capacity that is open to a lane that holds `lane`.
+    fn shared_room(&self, sink: &str, lane: Load) -> Load {
+        let at_sink = self.held_at(sink);
+        let room = Load::room(self.max, self.held, at_sink);
+        let measure = |amount: fn(Load) -> usize| {
+            let (max, room) = (amount(self.max), amount(room));
+            let reserve = max / RESERVE_DIVISOR;
+            // Each delivery counts twice against its sink's room.
+            let unreserved = room.saturating_sub(reserve).div_ceil(2);
+
+            // Other sinks can use up this sink's room. Its idle lanes then still get one delivery
+            // each, from the first half of the node's reserve.
+            let admits_one = amount(at_sink) < max / 2 && amount(self.held) < max - reserve / 2;
+            let share = room.div_ceil(amount(RESERVE_SHARES)).max(admits_one.into());
+
+            unreserved.max(share.saturating_sub(amount(lane)))
+        };
+
+        Load {
+            deliveries: measure(|load| load.deliveries),
+            bytes: measure(|load| load.bytes),
+        }
+    }
+
+    /// Returns what the memory limits still let a lane claim.
+    fn room(&self, sink: &str, tenant: &str) -> Load {
+        let (held, mut own) = (self.held_by(sink, tenant), self.lane_limit());
+        own.subtract(held);
+        own.min(self.shared_room(sink, held))
+    }
+
+    /// Returns how many more deliveries may be claimed for a sink. The reserve is offered one share
+    /// at a time, so that an outbox cannot exhaust it by reading several lanes at once.
+    pub(super) fn left_at(&self, sink: &str) -> usize {
+        let mut room = self.shared_room(sink, Load::default());
         if self.routes.is_none() {
-            let left = PREFETCH.saturating_sub(held.deliveries);
+            let left = PREFETCH.saturating_sub(self.held_at(sink).deliveries);
             room.deliveries = room.deliveries.min(left);
         }
 
@@ -186,49 +240,35 @@ impl Capacity {
     }
 
     pub(super) fn left(&self, sink: &str, tenant: Option<&str>) -> usize {
+        let at_sink = self.left_at(sink);
+        if at_sink == 0 {
+            return 0;
+        }
+
         let tenant = tenant.unwrap_or_default();
-        let held = self
-            .sinks
-            .get(sink)
-            .and_then(|sink| sink.tenants.get(tenant));
         let is_suspended = self
             .routes
             .as_ref()
             .is_some_and(|routes| routes.is_suspended(sink, tenant));
-        if is_suspended
-            || held.is_some_and(|held| held.bytes >= self.max.bytes / TENANT_BYTES_DIVISOR)
-        {
+        if is_suspended {
             return 0;
         }
 
-        let held = held.map_or(0, |held| held.deliveries);
-        let (at_sink, own) = (
-            self.left_at(sink),
-            MAX_TENANT_DELIVERIES.saturating_sub(held),
-        );
+        let left = at_sink.min(self.room(sink, tenant).fitting());
         // Deliveries without a route are only moved or dead-lettered, and need no window.
         if !self.is_routed(sink) {
-            return at_sink.min(own);
+            return left;
         }
 
         let window = self.window(sink, tenant);
         let restricted = self.restricted_room(sink, tenant);
-        at_sink
-            .saturating_sub(held / TENANT_HEADROOM_DIVISOR)
-            .min(own)
-            .min(window.size)
+        left.min(window.size)
             .min(restricted.map_or(usize::MAX, Load::fitting))
     }
 
     /// Returns the total size of the bodies that the lane may claim before [`Capacity::left`] is 0.
     pub(super) fn bytes_left(&self, sink: &str, tenant: &str) -> usize {
-        let sink = self.sinks.get(sink);
-        let at_sink = sink.map(|sink| sink.held).unwrap_or_default();
-        let own = sink.and_then(|sink| sink.tenants.get(tenant));
-        let own = (self.max.bytes / TENANT_BYTES_DIVISOR)
-            .saturating_sub(own.map_or(0, |held| held.bytes));
-        // As in `left_at`, each delivery counts twice against the sink's capacity.
-        own.min(Load::room(self.max, self.held, at_sink).bytes.div_ceil(2))
+        self.room(sink, tenant).bytes
     }
 
     /// Counts a claimed delivery with a body of this size.
@@ -318,5 +358,19 @@ mod tests {
         // With the default settings, one sink may hold 2,048 deliveries.
         let held = [Class::Hanging, Class::Slow, Class::Failing].map(&mut fill);
         assert_eq!(held, [512, 1_280, 1_536]);
+    }
+
+    #[test]
+    fn the_reserve_stays_within_the_limits_of_the_sink_and_the_node() {
+        let mut capacity = Capacity::new(&DispatchSettings::default());
+        let mebibytes = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|sink| {
+            for tenant in (0..200).map(|number| number.to_string()) {
+                while capacity.room(sink, &tenant).fitting() > 0 {
+                    capacity.take(&sink.into(), Some(&tenant), 1_023 << 10);
+                }
+            }
+            capacity.held_at(sink).bytes >> 20
+        });
+        assert_eq!(mebibytes, [64, 48, 8, 4, 2, 1, 1, 0]);
     }
 }

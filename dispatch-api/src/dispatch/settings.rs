@@ -18,8 +18,8 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 pub struct DispatchSettings {
     /// The maximum number of deliveries claimed at once. Default 4,096.
     ///
-    /// A sink never holds more deliveries than the capacity that remains free for all other sinks,
-    /// and a tenant holds at most 1,024 at each sink.
+    /// A sink holds at most half, and a tenant at most 1,024 at each sink. The last quarter of a
+    /// sink's capacity, and of the total, is reserved for tenants that hold few deliveries.
     pub max_inflight: NonZeroUsize,
     /// The maximum total size in bytes of the claimed hooks. Default 128 MiB.
     ///

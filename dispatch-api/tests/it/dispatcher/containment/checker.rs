@@ -16,6 +16,9 @@ const POISON_DELAY: Duration = Duration::from_secs(30);
 const REPORT_RETENTION: Duration = Duration::from_secs(600);
 /// The number of failing lanes that opens the circuit breaker of a sink.
 const BREAKER_THRESHOLD: usize = 5;
+/// A node has capacity left beside this many bad tenants, if one hook of each fits into these bytes.
+const FEW_TENANTS: usize = 40;
+const FEW_TENANTS_BYTES: usize = 16_000_000;
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -39,6 +42,7 @@ pub(super) fn check(scenario: &Scenario, trace: &Trace, reference: &Trace) -> Fi
     };
     findings.violations = failed(vec![
         ("progress", checker.progress()),
+        ("capacity", checker.few_bad_tenants_leave_capacity()),
         ("outage", checker.outage_costs_little()),
         ("probes", checker.bad_tenants_are_tried_again()),
         ("status", checker.status()),
@@ -161,6 +165,20 @@ impl<'a> Checker<'a> {
             );
         }
         Ok(())
+    }
+
+    /// Checks that a tenant with its own destination does not wait even for the first tries of a few
+    /// bad tenants, whatever their backlogs are.
+    fn few_bad_tenants_leave_capacity(&self) -> CheckResult {
+        let (scenario, bad) = (self.scenario, self.scenario.bad_tenants());
+        let are_few =
+            (1..=FEW_TENANTS).contains(&bad) && bad * scenario.body_bytes <= FEW_TENANTS_BYTES;
+        if !are_few || scenario.layout == Layout::Shared || scenario.has_two_faults() {
+            return Ok(());
+        }
+
+        let limit = self.allowed_delay() + POLL_INTERVAL;
+        self.within(|wait| scenario.is_faultless(wait.hook.tenant).then_some(limit))
     }
 
     /// Checks that a healthy hook waits at most for the first tries of the bad tenants, and never

@@ -18,8 +18,10 @@ mod checker;
 mod scenario;
 mod world;
 
-use self::scenario::{Layout, Scenario};
-use crate::support::{block_on_paused, in_parallel, seeds};
+use std::time::Duration;
+
+use self::scenario::{Backlogs, Layout, Scenario};
+use crate::support::{SECOND, block_on_paused, in_parallel, seeds};
 use crate::test_size::{first_or_all, sized};
 
 const MIN_PERCENT: usize = 95;
@@ -50,6 +52,35 @@ fn faults_delay_nobody_else() {
 fn seeds_that_once_found_a_fault_pass() {
     let seeds = first_or_all(2, REGRESSIONS);
     check(&Vec::from_iter(seeds.map(Scenario::draw)), 100);
+}
+
+#[test]
+fn the_backlogs_of_hanging_tenants_leave_capacity_for_a_healthy_one() {
+    let cases = [
+        (5, 20, 1_000_000, false),
+        (16, 20, 1_000_000, false),
+        (5, 20, 3_000_000, true),
+        (2, 20, 8_000_000, false),
+        (40, 40, 100_000, false),
+        (40, 40, 400_000, true),
+        (8, 600, 100, true),
+    ];
+
+    let mut scenarios = Vec::new();
+    for (tenants, hooks_each, body_bytes, is_batching) in first_or_all(3, cases) {
+        let backlogs = Backlogs {
+            tenants,
+            hooks_each,
+            body_bytes,
+            is_batching,
+        };
+        for layout in [Layout::Template, Layout::Own, Layout::Mixed] {
+            for interval in [Duration::ZERO, SECOND] {
+                scenarios.push(Scenario::of_backlogs(backlogs, layout, interval));
+            }
+        }
+    }
+    check(&scenarios, 100);
 }
 
 /// Returns whether the scenario takes as long to run as a hundred ordinary scenarios.

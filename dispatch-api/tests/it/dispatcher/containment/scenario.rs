@@ -20,6 +20,7 @@ const CLAIMED_BYTES: usize = 64_000_000;
 const CLAIMED_DELIVERIES: usize = 512;
 const HEALTHY_ARRIVALS: usize = 100;
 const OCCASIONAL_ERRORS: u32 = 4;
+pub(super) const TEMPLATE_TENANTS: usize = 4;
 
 /// The way in which tenants are assigned to sinks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,17 @@ pub(super) enum Layout {
     Template,
     /// Each tenant has a sink of its own.
     Own,
+    /// The first [`TEMPLATE_TENANTS`] tenants share a template, and the others have their own sinks.
+    Mixed,
+}
+
+/// Tenants that hang with a backlog each, before a healthy tenant sends 20 hooks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backlogs {
+    pub(super) tenants: usize,
+    pub(super) hooks_each: usize,
+    pub(super) body_bytes: usize,
+    pub(super) is_batching: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +71,8 @@ pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) layout: Layout,
     pub(super) is_ordered: bool,
+    /// Whether the sink takes any number of deliveries at once, as one that batches does.
+    pub(super) is_batching: bool,
     /// The sink's concurrency limit, or `None` for an adaptive limit.
     pub(super) concurrency: Option<usize>,
     pub(super) latency: Duration,
@@ -101,6 +115,7 @@ impl Scenario {
                 ],
             ),
             is_ordered: one_in(rng, 6),
+            is_batching: false,
             concurrency: pick(rng, [Some(4), Some(8), Some(8), Some(32), None]),
             latency: Duration::from_millis(pick(rng, [2, 20, 20, 60])),
             timeout: SECOND * pick(rng, [2, 15]),
@@ -127,6 +142,38 @@ impl Scenario {
             _ => scenario.draw_bad_tenants(rng),
         }
         scenario.hooks.sort_by_key(|hook| hook.at);
+        scenario
+    }
+
+    /// Returns a scenario in which the backlogs arrive `interval` apart. Tenant 0 is healthy.
+    pub(super) fn of_backlogs(backlogs: Backlogs, layout: Layout, interval: Duration) -> Self {
+        let mut scenario = Self {
+            seed: 0,
+            layout,
+            is_ordered: false,
+            is_batching: backlogs.is_batching,
+            concurrency: Some(8),
+            latency: Duration::from_millis(2),
+            timeout: 120 * SECOND,
+            body_bytes: backlogs.body_bytes,
+            tenants: vec![Behavior::Healthy],
+            nodes: vec![Behavior::Healthy],
+            poisoned: None,
+            poison: Behavior::Failing,
+            flaky_tenant: None,
+            occasional_error: Behavior::Failing,
+            outage: None,
+            restart_at: None,
+            hooks: Vec::new(),
+        };
+
+        let mut at = ONSET;
+        for tenant in 1..=backlogs.tenants {
+            scenario.tenants.push(Behavior::Hanging);
+            scenario.add(at, tenant, backlogs.hooks_each);
+            at += interval;
+        }
+        scenario.add(at + 2 * SECOND, 0, 20);
         scenario
     }
 
@@ -329,7 +376,7 @@ impl Scenario {
         let slots = match self.layout {
             Layout::Shared => self.initial_slots(),
             // Only the claims are shared, and each tenant may have several requests in flight.
-            Layout::Template | Layout::Own => {
+            Layout::Template | Layout::Own | Layout::Mixed => {
                 (CLAIMED_BYTES / self.body_bytes).min(CLAIMED_DELIVERIES) / INITIAL_LIMIT
             }
         };

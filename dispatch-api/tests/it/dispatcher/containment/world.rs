@@ -12,13 +12,13 @@ use dispatch_api::dispatch::{
     Claim, DispatchSettings, Ended, MemoryOutbox, Outbox, OutboxError, SinkReport,
 };
 use dispatch_api::message::{EnvelopeId, HeaderForwarding};
-use dispatch_api::plugin::{DrainReport, Guarantees, Ordering};
+use dispatch_api::plugin::{ConcurrencyLimit, DrainReport, Guarantees, Ordering};
 use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteTable};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError};
 use fastrand::Rng;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::scenario::{Behavior, Layout, Scenario};
+use super::scenario::{Behavior, Layout, Scenario, TEMPLATE_TENANTS};
 use crate::support::{Running, SinkResult, built_from, busy, services, start_with, stored, table};
 
 const STORE_LATENCY: Duration = Duration::from_millis(2);
@@ -162,7 +162,8 @@ impl World {
 
     fn sink_of(&self, tenant: usize) -> String {
         match self.scenario.layout {
-            Layout::Own => format!("own-{tenant}"),
+            Layout::Mixed if tenant < TEMPLATE_TENANTS => "main".to_owned(),
+            Layout::Own | Layout::Mixed => format!("own-{tenant}"),
             Layout::Shared | Layout::Template => "main".to_owned(),
         }
     }
@@ -191,19 +192,25 @@ impl World {
             built_from(name, Arc::new(Endpoint { world, process }))
         };
         let named = |name: &str| NamedSink::new(name, build(name)).with_options(options.clone());
+        let template = || {
+            let (key, build) = (build("main").key, build.clone());
+            let template = NamedSink::per_tenant("main", key, move |name| Ok(build(name)));
+            table([template.with_options(options.clone())])
+        };
+        let with_own_sinks = |table: RouteTable, first: usize| {
+            (first..self.scenario.tenants.len()).fold(table, |table, tenant| {
+                table.with_tenant(tenant.to_string(), [named(&self.sink_of(tenant))])
+            })
+        };
+
         match self.scenario.layout {
             Layout::Shared => table([named("main")]),
-            Layout::Template => {
-                let key = build("main").key;
-                let template = NamedSink::per_tenant("main", key, move |name| Ok(build(name)));
-                table([template.with_options(options)])
-            }
-            Layout::Own => (0..self.scenario.tenants.len()).fold(
+            Layout::Template => template(),
+            Layout::Own => with_own_sinks(
                 RouteTable::new().with_source("github", [], HeaderForwarding::Default),
-                |table, tenant| {
-                    table.with_tenant(tenant.to_string(), [named(&self.sink_of(tenant))])
-                },
+                0,
             ),
+            Layout::Mixed => with_own_sinks(template(), TEMPLATE_TENANTS),
         }
     }
 }
@@ -291,6 +298,14 @@ impl Sink for Endpoint {
         Guarantees::new(true)
             .with_ordering(ordering)
             .with_timeout(scenario.timeout)
+            .with_batches(scenario.is_batching)
+    }
+
+    fn concurrency_limit(&self) -> ConcurrencyLimit {
+        match self.world.scenario.is_batching {
+            true => ConcurrencyLimit::SelfLimited,
+            false => ConcurrencyLimit::HostLimited,
+        }
     }
 
     async fn drain(&self, _: Instant) -> DrainReport {
