@@ -9,6 +9,7 @@ mod capture;
 mod check;
 mod compat;
 mod connections;
+mod containment;
 #[cfg(target_os = "linux")]
 mod disk;
 #[path = "../../../host-common/tests/shared/machine.rs"]
