@@ -27,6 +27,12 @@ use crate::plugin::services::HostServices;
 /// The timeout of a sink that declares none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
+const SLOW_STORE: &str = "the claim check did not respond within the delivery's timeout";
+const SLOW_PREDECESSOR: &str =
+    "the delivery timed out while it waited for an earlier one with its ordering key";
+const LATE_RESEND: &str = "the sink rejected the message as too large, and the delivery timed out \
+                           before it could be resent through the claim check";
+
 /// The claim check of one sink. [`SinkCore`](super::SinkCore) replaces it in the public API.
 #[derive(Debug)]
 pub struct CheckIn {
@@ -100,19 +106,21 @@ impl CheckIn {
         // A sender's later deliveries must be recalled before the turn passes to them.
         let failed = |error: &SinkError| ctx.departure.iter().for_each(|it| it.failed(error));
 
+        let mut cause = SLOW_STORE;
         let prepared = timeout_at(deadline, async {
             let claim = match ctx.claim() {
                 Some(_) => None,
                 None => store_if_large(&*self.store, sink, envelope).await?,
             };
             if let Some(turn) = &turn {
+                cause = SLOW_PREDECESSOR;
                 turn.wait().await;
             }
             Ok::<_, SinkError>(claim)
-        });
+        })
+        .await;
         let claim = prepared
-            .await
-            .unwrap_or_else(|_| Err(timed_out()))
+            .unwrap_or_else(|_| Err(timed_out(cause)))
             .inspect_err(failed)?;
 
         let mut ctx = ctx.clone();
@@ -140,14 +148,14 @@ impl CheckIn {
             Some(claim) => claim.clone(),
             None => timeout_at(deadline, self.store.check_in(envelope))
                 .await
-                .unwrap_or_else(|_| Err(timed_out()))
+                .unwrap_or_else(|_| Err(timed_out(LATE_RESEND)))
                 .inspect_err(failed)?,
         };
 
         // The turn expires at the deadline. After that, later deliveries of the key may have been
         // sent, so a resend would be out of order.
         if Instant::now() >= deadline {
-            return Err(timed_out());
+            return Err(timed_out(LATE_RESEND));
         }
 
         let ctx = ctx.with_required_claim(claim);
@@ -155,8 +163,7 @@ impl CheckIn {
     }
 }
 
-fn timed_out() -> SinkError {
-    let text = "the claim check did not respond within the delivery's timeout";
+fn timed_out(text: &'static str) -> SinkError {
     SinkError::transient(Outcome::NotStored, "Timeout", text)
 }
 

@@ -319,3 +319,34 @@ async fn an_unpolled_upload_does_not_hold_its_key() {
         assert_eq!(*inner.arrived.lock().unwrap(), [Claim(1), Inline(2)]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_names_the_step_that_the_delivery_waited_for() {
+    let large = Envelope::new(EnvelopeId::v7(0, &[0; 10]), "github", 0, vec![0; LIMIT]);
+    for (earlier, hook, cause) in [
+        (
+            hook_of_size(1, 2_000),
+            large.clone(),
+            "claim check did not respond",
+        ),
+        (large, hook_of_size(1, 2_000), "waited for an earlier one"),
+        (
+            hook_of_size(0, 2_000),
+            hook_of_size(1, LIMIT + 1),
+            "as too large",
+        ),
+    ] {
+        let sink = fixture(TYPICAL).sink;
+        let patient = DeliveryContext::direct();
+        let hasty = DeliveryContext::direct().with_deadline(Instant::now() + SECOND / 2);
+        let mut results = join_all([
+            sink.deliver(&earlier, &patient),
+            sink.deliver(&hook, &hasty),
+        ])
+        .await;
+
+        let error = results.remove(1).unwrap_err();
+        assert_eq!(error.code(), "Timeout");
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
