@@ -56,7 +56,10 @@ fn is_of_tenant() -> String {
     format!("{tenant} = coalesce($1, {tenant})")
 }
 
-async fn sinks_with_retries(db: &impl Storage, tenant: Option<&str>) -> Result<Vec<SinkId>> {
+pub(super) async fn sinks_with_retries(
+    db: &impl Storage,
+    tenant: Option<&str>,
+) -> Result<Vec<SinkId>> {
     let is_of_tenant = is_of_tenant();
     let sql = format!(
         "SELECT DISTINCT sink FROM deliveries WHERE state = {Pending} AND attempts > 0 AND {is_of_tenant}"

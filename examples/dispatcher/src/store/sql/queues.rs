@@ -170,6 +170,9 @@ impl<D: Storage + RouteStore> Queues for D {
                 .await?;
         } else {
             pause_time::discount(self, Paused::Tenant(tenant)).await?;
+            for sink in pause_time::sinks_with_retries(self, Some(tenant)).await? {
+                end_backoffs(self, &sink, Some(tenant), MAX_BULK).await?;
+            }
             let sql = "DELETE FROM tenant_pauses WHERE tenant = $1";
             self.write(Statement::new(sql, values![tenant])).await?;
         }
@@ -198,7 +201,7 @@ impl<D: Storage + RouteStore> Queues for D {
                 .iter()
                 .filter(|id| **id == current || failing.contains(*id))
             {
-                end_backoffs(self, id, MAX_BULK).await?;
+                end_backoffs(self, id, None, MAX_BULK).await?;
             }
         }
         Ok(())
@@ -474,21 +477,26 @@ pub(in crate::store) fn oldest_failing(sink: &SinkId) -> Statement {
     Statement::new(sql, values![sink])
 }
 
-/// Makes up to `limit` of a sink's deliveries in backoff due. Returns how many.
-pub(super) async fn end_backoffs(db: &impl Storage, sink: &SinkId, limit: usize) -> Result<usize> {
+/// Makes up to `limit` of a sink's deliveries in backoff due, of one tenant or of all. Returns how many.
+pub(super) async fn end_backoffs(
+    db: &impl Storage,
+    sink: &SinkId,
+    tenant: Option<&str>,
+    limit: usize,
+) -> Result<usize> {
+    let mut values = values![sink, db.now()];
+    let is_of_tenant = and(
+        &mut values,
+        &format!("{} = ?", lane_tenant("tenant")),
+        tenant,
+    );
     let in_backoff = format!(
         "sink = $1 AND hook IN (
              SELECT hook FROM deliveries
-             WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND due > $2 AND due < {BLOCKED}
+             WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND due > $2 AND due < {BLOCKED}{is_of_tenant}
              LIMIT {limit})"
     );
-    let update = Update::new(
-        Pending,
-        Pending,
-        "due = $2",
-        &in_backoff,
-        values![sink, db.now()],
-    );
+    let update = Update::new(Pending, Pending, "due = $2", &in_backoff, values);
     db.update(update).await
 }
 

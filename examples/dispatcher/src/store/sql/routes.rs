@@ -411,7 +411,7 @@ impl<D: Storage> RouteRecords for D {
     }
 
     async fn end_backoffs(&self, sink: &SinkId) -> Result<usize> {
-        end_backoffs(self, sink, PAGE).await
+        end_backoffs(self, sink, None, PAGE).await
     }
 
     async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>> {
