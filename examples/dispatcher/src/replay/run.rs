@@ -1,6 +1,6 @@
 //! Queues the entries of one replay, round-robin among the lanes that have room.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use metrics::counter;
@@ -136,6 +136,36 @@ fn cause_to_pause(store: &dyn Backend, replay: &Replay) -> Option<String> {
 /// The lane of the entries that go to no sink.
 fn is_nowhere(lane: &Lane) -> bool {
     lane.sink == SinkId::default()
+}
+
+/// Finished deliveries of one sink that one transaction requeues.
+struct Batch<'a> {
+    sink: &'a SinkId,
+    entries: Vec<&'a Planned>,
+}
+
+/// Groups entries so that each lane receives them in this order, even if they come from several sinks.
+fn batches(entries: Vec<&Planned>) -> Vec<Batch<'_>> {
+    let mut batches = Vec::<Batch<'_>>::new();
+    let mut last_batch = HashMap::<Lane, usize>::new();
+    for planned in entries {
+        let (sink, lanes) = (&planned.delivery.sink, planned.lanes());
+        let earliest = lanes.iter().filter_map(|lane| last_batch.get(lane)).max();
+        let mut allowed = earliest.copied().unwrap_or(0)..batches.len();
+        let index = allowed
+            .find(|index| batches[*index].sink == sink)
+            .unwrap_or(batches.len());
+        if index == batches.len() {
+            batches.push(Batch {
+                sink,
+                entries: Vec::new(),
+            });
+        }
+
+        batches[index].entries.push(planned);
+        last_batch.extend(lanes.into_iter().map(|lane| (lane, index)));
+    }
+    batches
 }
 
 struct Step<'a> {
@@ -275,17 +305,14 @@ impl Step<'_> {
         let corrupt = |_| StoreError::Unavailable("a replay has a corrupt id".into());
         let id = replay.id.parse().map_err(corrupt)?;
 
-        let (mut additions, mut by_sink) = (Vec::new(), BTreeMap::<&SinkId, Vec<&Planned>>::new());
+        let (mut additions, mut repeats) = (Vec::new(), Vec::new());
         for planned in admitted {
             match &planned.action {
                 ReplayAction::Add(targets) => additions.push(Addition {
                     hook: planned.delivery.id,
                     targets: targets.clone(),
                 }),
-                _ => by_sink
-                    .entry(&planned.delivery.sink)
-                    .or_default()
-                    .push(planned),
+                _ => repeats.push(planned),
             }
         }
 
@@ -295,14 +322,20 @@ impl Step<'_> {
         }
 
         let mut moving = Vec::new();
-        for (sink, entries) in by_sink {
+        for Batch { sink, entries } in batches(repeats) {
             let hooks = Vec::from_iter(entries.iter().map(|planned| planned.entry.hook));
-            queued += store.requeue(replay, sink, &hooks).await?;
+            let deliveries = Vec::from_iter(entries.iter().map(|it| it.delivery.clone()));
+            let requeue = |moves| store.requeue(replay, sink, &hooks, moves);
+            queued += store
+                .router()
+                .requeue_with_moves(deliveries, requeue)
+                .await?;
+
             let leaving = entries.iter().filter(|it| it.action.sinks() != [sink]);
             moving.extend(leaving.map(|planned| planned.entry.hook));
         }
         if !moving.is_empty() {
-            // The window looks for them in the lanes of their new sinks.
+            // Dead-letters those that have no route, and deletes the markers of the others.
             store.router().follow_requeued(&moving).await;
         }
 

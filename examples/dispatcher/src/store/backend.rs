@@ -43,7 +43,7 @@ use crate::model::{
     HookPage, HookQuery, HookRecord, Kept, Lane, NewHook, NewReplay, Order, Page,
     QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,
     QuarantinedRequest, Replay, ReplayChange, ReplayEntry, ReplayKind, ReplayStart, ReplayState,
-    Replayable, Result, Revision, SinkId, Spec,
+    Replayable, Result, Revision, SinkId, Spec, Transition,
 };
 use crate::routing::Router;
 
@@ -246,7 +246,8 @@ pub(crate) trait Queues {
     /// That of a tenant, or of one of its sources. Each number stops at 1,000.
     async fn backlog_of(&self, tenant: &str, source: Option<&str>) -> Result<Backlog>;
 
-    /// Pauses a tenant durably at all its sinks, or resumes it.
+    /// Pauses a tenant durably at all its sinks, or resumes it. Resuming also ends the backoff of up to
+    /// 10,000 of its deliveries at each sink.
     async fn set_tenant_paused(&self, tenant: &str, is_paused: bool) -> Result<()>;
 
     /// When each paused tenant was paused. Another node's change may take a second to show.
@@ -336,9 +337,15 @@ pub(crate) trait Replays {
     /// Records what a replay waits for, unless it has been requested again since it was read.
     async fn set_replay_waiting(&self, replay: &Replay, cause: Option<&str>) -> Result<()>;
 
-    /// Requeues finished deliveries if the replay is still running, and saves its progress in the
-    /// same transaction. Returns how many were requeued.
-    async fn requeue(&self, replay: &Replay, sink: &SinkId, hooks: &[i64]) -> Result<usize>;
+    /// Requeues finished deliveries if the replay is still running. The same transaction applies
+    /// `moves` to them and saves the replay's progress. Returns how many were requeued.
+    async fn requeue(
+        &self,
+        replay: &Replay,
+        sink: &SinkId,
+        hooks: &[i64],
+        moves: Vec<Transition>,
+    ) -> Result<usize>;
 
     /// How many entries a replay would have. A lower bound if there are very many.
     async fn count_replayable(&self, kind: ReplayKind, filter: &Filter) -> Result<i64>;

@@ -85,6 +85,13 @@ pub(super) struct Moves {
     pub(super) waiting: Vec<Delivery>,
 }
 
+impl Moves {
+    /// Whether any delivery must be examined again.
+    pub(super) fn has_left(&self) -> bool {
+        !(self.claimed.is_empty() && self.waiting.is_empty())
+    }
+}
+
 impl Router<'_> {
     /// Does the next piece of work, if any is due.
     pub(super) async fn step(self) {

@@ -77,7 +77,7 @@ async fn a_replay_requeues_and_counts_each_dead_letter_once(store: Fixture) {
         store.update_replay(&replay.id, change).await.unwrap();
         assert_eq!(
             store
-                .requeue(&replay, &"main".into(), &hooks)
+                .requeue(&replay, &"main".into(), &hooks, Vec::new())
                 .await
                 .unwrap(),
             requeued

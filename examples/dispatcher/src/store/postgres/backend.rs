@@ -11,6 +11,7 @@ use futures_util::TryStreamExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, Error};
 
+use super::claim::HOLD_NODE;
 use super::intake::Fault;
 use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::{Postgres, queries};
@@ -288,13 +289,29 @@ impl Storage for Postgres {
                 let lock = "SELECT FROM strict_lanes WHERE sink = $1 ORDER BY tenant FOR UPDATE";
                 transaction.execute(lock, &[&sink]).await?;
             }
+            if !update.moves.is_empty() {
+                // Retention and the removal of a node take these locks before any on deliveries.
+                let node = self.state().lease.node();
+                transaction
+                    .batch_execute("SELECT FROM hooks LIMIT 0")
+                    .await?;
+                transaction.execute(HOLD_NODE, &[&node]).await?;
+            }
 
-            let changed = run(
+            let mut changed = run(
                 transaction.client(),
                 &transaction.statement_cache,
                 &update.statement,
             )
             .await?;
+            let count = changed.len();
+            if !update.moves.is_empty() {
+                changed = self
+                    .move_requeued(&transaction, &update.moves, changed)
+                    .await?;
+            }
+
+            update.then.extend(update.progress(count));
             for statement in &update.then {
                 run(
                     transaction.client(),
@@ -304,9 +321,9 @@ impl Storage for Postgres {
                 .await?;
             }
             transaction.commit().await?;
-            Ok(changed)
+            Ok((count, changed))
         });
-        let changed = changed.await?;
+        let (count, changed) = changed.await?;
 
         if update.to == Pending {
             self.wake(&changed)?;
@@ -314,7 +331,7 @@ impl Storage for Postgres {
             // Finds promoted heads and emptied lanes. If it fails, the next regular poll does.
             let _ = self.poll_lanes().await;
         }
-        Ok(changed.len())
+        Ok(count)
     }
 
     async fn await_settlement(&self, condition: &str, values: Vec<Value>) -> Result<()> {

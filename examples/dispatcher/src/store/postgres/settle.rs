@@ -8,8 +8,10 @@
 
 use std::collections::HashSet;
 
+use deadpool_postgres::Transaction;
 use dispatch_api::dispatch::{Ended, OutboxError};
 use serde::Serialize;
+use tokio_postgres::{Error, Row};
 
 use super::claim::HOLD_NODE;
 use super::query::{Commit, Encoding, Query, json};
@@ -163,19 +165,54 @@ impl Postgres {
         Ok(())
     }
 
+    /// The parameter of `take.sql`, and of the statements that settle what it has taken.
+    fn unclaimed_settlements<'a>(
+        &self,
+        node: i64,
+        transitions: impl IntoIterator<Item = &'a Transition>,
+    ) -> String {
+        let settlements = transitions.into_iter().map(|transition| Settlement {
+            node,
+            holder: THIS_TRANSACTION,
+            ..Settlement::new(transition, self.0.encoding)
+        });
+        json(&Vec::from_iter(settlements))
+    }
+
+    /// Moves deliveries that this transaction has requeued. Returns the rows of those that stayed,
+    /// and of the new ones.
+    pub(super) async fn move_requeued(
+        &self,
+        transaction: &Transaction<'_>,
+        moves: &[Transition],
+        mut requeued: Vec<Row>,
+    ) -> std::result::Result<Vec<Row>, Error> {
+        let hooks_of = |rows: &[Row]| -> std::result::Result<HashSet<i64>, Error> {
+            rows.iter().map(|row| row.try_get("hook")).collect()
+        };
+        let (node, hooks) = (self.state().lease.node(), hooks_of(&requeued)?);
+        let settlements = self
+            .unclaimed_settlements(node, moves.iter().filter(|it| hooks.contains(&it.key.hook)));
+
+        let take = transaction.prepare_cached(&queries::TAKE).await?;
+        let taken = hooks_of(&transaction.query(&take, &[&settlements]).await?)?;
+        requeued.retain(|row| {
+            !row.try_get("hook")
+                .is_ok_and(|hook: i64| taken.contains(&hook))
+        });
+
+        let replace = transaction.prepare_cached(&queries::MOVE).await?;
+        requeued.extend(transaction.query(&replace, &[&settlements]).await?);
+        Ok(requeued)
+    }
+
     /// Claims and settles deliveries in one transaction. Returns the hooks of those that it got.
     pub(super) async fn take_and_settle(
         &self,
         transitions: Vec<Transition>,
     ) -> Result<HashSet<i64>> {
         let node = self.state().lease.node();
-        let settlements = json(&Vec::from_iter(transitions.iter().map(|transition| {
-            Settlement {
-                node,
-                holder: THIS_TRANSACTION,
-                ..Settlement::new(transition, self.0.encoding)
-            }
-        })));
+        let settlements = self.unclaimed_settlements(node, &transitions);
         let lanes = json(
             &transitions
                 .iter()

@@ -27,10 +27,10 @@ pub(super) use self::queues::{BY_OPERATOR, oldest_failing};
 pub(super) use self::replays::COUNTS_DELIVERIES;
 use super::lanes::Lanes;
 use super::secrets::SecretsKeys;
-use crate::database::{Row, Statement, Value};
+use crate::database::{Row, Statement, Value, values};
 use crate::model::DeliveryState::{self, Delivered, Pending};
 use crate::model::Origin::{Moved, Returned};
-use crate::model::{Holdings, Result, SinkId};
+use crate::model::{Holdings, Result, SinkId, Transition};
 use crate::search::Searchable;
 
 /// The most deliveries that one bulk operation changes.
@@ -110,6 +110,11 @@ pub(super) struct Update {
     pub(super) skip_claimed: Option<SinkId>,
     /// Run afterwards, in the same transaction.
     pub(super) then: Vec<Statement>,
+    /// Takes requeued deliveries of one sink to its successors, before any claim can see them.
+    /// A transition is ignored if the statement has not changed its delivery.
+    pub(super) moves: Vec<Transition>,
+    /// The replay that counts the changed deliveries as its progress.
+    replay: Option<String>,
 }
 
 impl Update {
@@ -129,7 +134,18 @@ impl Update {
             statement: Statement::new(sql, values),
             skip_claimed: None,
             then: Vec::new(),
+            moves: Vec::new(),
+            replay: None,
         }
+    }
+
+    /// The last statement of the transaction: a settlement also locks a replay after its deliveries.
+    pub(super) fn progress(&self, changed: usize) -> Option<Statement> {
+        let sql = "UPDATE replays SET moved = moved + $2 WHERE id = $1";
+        Some(Statement::new(
+            sql,
+            values![self.replay.as_deref()?, changed as i64],
+        ))
     }
 
     pub(super) fn is_requeue(&self) -> bool {

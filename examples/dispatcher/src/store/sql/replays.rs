@@ -6,9 +6,10 @@ use super::replayable::Selection;
 use super::{Storage, Update, quarantine, replayable};
 use crate::database::filter::{and_repeated, is_failed_export, matches};
 use crate::database::{Row, Statement, Value, count, list, values};
-use crate::model::DeliveryState::{Dead, Delivered, Pending};
+use crate::model::DeliveryState::{Dead, Delivered};
 use crate::model::{
     Filter, NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState, Result, SinkId,
+    Transition,
 };
 use crate::store::backend::Replays;
 
@@ -134,26 +135,27 @@ impl<D: Storage> Replays for D {
         self.write(Statement::new(sql, values)).await.map(drop)
     }
 
-    async fn requeue(&self, replay: &Replay, sink: &SinkId, hooks: &[i64]) -> Result<usize> {
+    async fn requeue(
+        &self,
+        replay: &Replay,
+        sink: &SinkId,
+        hooks: &[i64],
+        moves: Vec<Transition>,
+    ) -> Result<usize> {
         let selected = format!("sink = $3 AND hook IN ({})", list(hooks.iter().copied()));
         let condition = format!(
             "{selected} AND EXISTS(SELECT 1 FROM replays WHERE id = $2 AND state = 'running')"
-        );
-        let progress = format!(
-            "UPDATE replays SET moved = moved + (
-                 SELECT count(*) FROM deliveries
-                 WHERE state = {Pending} AND due = $1 AND replay = $2 AND {selected})
-             WHERE id = $2"
         );
 
         let values = values![self.now(), &*replay.id, sink];
         let mut update = match replay.kind {
             ReplayKind::Dlq => {
-                Update::requeue_keeping(Dead, &is_failed_export(), &condition, values.clone())
+                Update::requeue_keeping(Dead, &is_failed_export(), &condition, values)
             }
-            _ => Update::requeue(Delivered, &condition, values.clone()),
+            _ => Update::requeue(Delivered, &condition, values),
         };
-        update.then.push(Statement::new(progress, values));
+        update.moves = moves;
+        update.replay = Some(replay.id.clone());
         self.update(update).await
     }
 

@@ -1,6 +1,6 @@
 //! Changes the state of deliveries, for the dispatcher and for operators.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -150,11 +150,21 @@ impl Writer {
             Pending if change.backoff.is_zero() => claimed.due,
             _ => now + change.backoff.as_millis() as i64,
         };
+        // Before the delivery leaves the key queue, which has the position of a blocked one.
+        let moved_due = change
+            .is_move()
+            .then(|| self.due_after_move(&change, claimed))
+            .transpose()?;
         match state {
             Pending => effects.wakes(sink, &change.tenant, Place { due, hook }),
             _ => self.leave_key_queue(hook, sink, effects)?,
         }
-        if change.is_release() || (change.is_move() && self.reroute(&change, claimed, effects)?) {
+        if change.is_release() {
+            return Ok(());
+        }
+        if let Some(due) = moved_due
+            && self.reroute(&change, claimed, due, effects)?
+        {
             return Ok(());
         }
 
@@ -197,13 +207,11 @@ impl Writer {
         &self,
         change: &Transition,
         claimed: &Claimed,
+        due: i64,
         effects: &mut Effects,
     ) -> rusqlite::Result<bool> {
         let (hook, replay) = (change.key.hook, change.replay.as_deref());
-        let place = Place {
-            due: self.due_after_move(change, claimed)?,
-            hook,
-        };
+        let place = Place { due, hook };
 
         let (mut is_any_added, mut queued) = (false, 0);
         for target in &change.moved_to {
@@ -263,11 +271,21 @@ impl Writer {
 
     /// A moved delivery's backoff ends, and it regains its position.
     fn due_after_move(&self, change: &Transition, claimed: &Claimed) -> rusqlite::Result<i64> {
-        // A replayed one would look late, and pass live ones. If it has failed or is blocked, the
-        // time at which it was requeued is lost.
-        if change.replay.is_some() && !claimed.had_failed && claimed.due != BLOCKED {
-            return Ok(claimed.due);
+        // A replayed one would look late, and pass live ones. If it has failed, the time at which it
+        // was requeued is lost.
+        if change.replay.is_some() && !claimed.had_failed {
+            if claimed.due != BLOCKED {
+                return Ok(claimed.due);
+            }
+            let mut select = self
+                .db
+                .prepare_cached("SELECT due FROM key_queue WHERE hook = ?1 AND sink = ?2")?;
+            let due = select.query_row(params![change.key.hook, change.sink], |row| row.get("due"));
+            if let Some(due) = due.optional()? {
+                return Ok(due);
+            }
         }
+
         let mut select = self
             .db
             .prepare_cached("SELECT kept_at FROM hooks WHERE seq = ?1")?;
@@ -381,6 +399,8 @@ impl Writer {
         })?;
 
         let (from, to) = (update.from, update.to);
+        let mut moves =
+            HashMap::<_, _>::from_iter(update.moves.drain(..).map(|it| (it.key.hook, it)));
         for row in &updated {
             let tally = effects.sink(&row.sink);
             tally.counts.pending += i64::from(to == Pending) - i64::from(from == Pending);
@@ -391,6 +411,16 @@ impl Writer {
                 let lane = Lane::new(&row.sink, &row.tenant);
                 effects.shortened.insert(lane);
                 self.leave_key_queue(row.hook, &row.sink, effects)?;
+            }
+
+            if let Some(change) = moves.remove(&row.hook) {
+                let requeued = Claimed {
+                    tenant: Arc::clone(&row.tenant),
+                    due: row.due,
+                    had_failed: false,
+                };
+                self.apply(change, &requeued, effects)?;
+                continue;
             }
 
             if update.is_requeue() {
@@ -415,7 +445,7 @@ impl Writer {
             }
         }
 
-        for statement in &update.then {
+        for statement in update.then.iter().chain(&update.progress(updated.len())) {
             run(&self.db, statement)?;
         }
         Ok(updated.len())

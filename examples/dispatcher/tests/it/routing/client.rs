@@ -125,7 +125,8 @@ impl Client {
                 self.admin(Method::POST, &path, body).await?.0
             }
             Operation::Replay(replay, scope) => {
-                self.replay(replay, self.filter(scope, model)).await?
+                self.replay(replay, self.filter(scope, model), model)
+                    .await?
             }
         };
         Ok(Response {
@@ -297,7 +298,7 @@ impl Client {
         Ok(status)
     }
 
-    async fn replay(&self, replay: &Replay, mut request: Value) -> Result<u16> {
+    async fn replay(&self, replay: &Replay, mut request: Value, model: &Model) -> Result<u16> {
         match replay {
             Replay::DeadLetters => request["kind"] = "dlq".into(),
             Replay::Delivered => request["kind"] = "delivered".into(),
@@ -309,7 +310,13 @@ impl Client {
             Replay::DeadLetters => 0.into(),
             _ => "1d".into(),
         };
-        request["max_lag_ms"] = 200.into();
+        // A short lag soon shows that a replay waits. A long one lets it queue many hooks at once.
+        let max_lag_ms = if model.may_delay_replay() {
+            200
+        } else {
+            600_000
+        };
+        request["max_lag_ms"] = max_lag_ms.into();
         Ok(self.admin(Method::POST, "/v1/replays", request).await?.0)
     }
 

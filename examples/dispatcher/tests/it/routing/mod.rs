@@ -6,6 +6,7 @@
 //! | Variable | Meaning | Default |
 //! |---|---|---|
 //! | `ROUTING_SEEDS` | One seed (`17`), a range (`0..150`), or a first seed (`1000..`) | By `TEST_SIZE` |
+//! | `ROUTING_RULE` | Only the fixed sequences whose names contain this text | |
 //! | `ROUTING_MINUTES` | No sequence starts after this time. Without a range, seeds continue until then | |
 //! | `ROUTING_JOBS` | The sequences that run at once, in each test | 4 |
 //! | `ROUTING_FAILURES` | No sequence starts after this number of failures | 1 |
@@ -89,7 +90,10 @@ async fn run_seeds(store: Store, default: Range<u64>) {
 }
 
 async fn run_regressions(store: Store) {
-    let cases = regressions::all().into_iter().step_by(sized(5, 1));
+    let mut cases = regressions::all();
+    let only = variable::<String>("ROUTING_RULE");
+    cases.retain(|(rule, _)| only.as_ref().is_none_or(|text| rule.contains(text)));
+    let cases = cases.into_iter().step_by(only.map_or(sized(5, 1), |_| 1));
     let cases = cases.map(|(rule, sequence)| (format!("\"{rule}\""), sequence));
     run_all(&store, cases, Duration::ZERO).await;
 }

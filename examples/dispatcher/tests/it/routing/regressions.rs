@@ -1,6 +1,8 @@
 //! The smallest sequences that once lost, misrouted or stranded hooks. The model judges them like
 //! any other sequence.
 
+use std::ops::Range;
+
 use super::operation::Behaviour::{Gone, Rejects, Unavailable, UnavailableFor, Works};
 use super::operation::Operation::{Age, Backup, Discard, Reload, Respond, Restore};
 use super::operation::{
@@ -27,6 +29,7 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
         exports(),
         unrouted(),
         followers(),
+        replay_order(),
     ]
     .concat();
     let sequences = cases.into_iter().map(|(rule, operations)| {
@@ -39,6 +42,54 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
         (rule, sequence)
     });
     sequences.collect()
+}
+
+fn replay_order() -> Vec<Case> {
+    let ordered = |name, url| {
+        put([entry(Target::Own(
+            name,
+            Options {
+                url,
+                is_ordered: true,
+            },
+        ))])
+    };
+    let post = |keys: Range<usize>| {
+        Operation::Post(Batch {
+            hooks: keys.map(|key| (key, "invoice")).collect(),
+            ..batch(&[])
+        })
+    };
+    let cases = [
+        (
+            "delivered hooks keep their order after a move",
+            Works,
+            Replay::Delivered,
+        ),
+        (
+            "dead letters keep their order after a move",
+            Rejects,
+            Replay::DeadLetters,
+        ),
+    ];
+    let cases = cases.map(|(rule, behaviour, replay)| {
+        let operations = vec![
+            Respond(U1, behaviour),
+            Respond(U2, behaviour),
+            ordered("old", U1),
+            post(0..7),
+            ordered("new", U2),
+            post(7..10),
+            ordered("old", U1),
+            post(10..19),
+            ordered("new", U2),
+            post(19..24),
+            Respond(U2, Works),
+            Operation::Replay(replay, Scope::All),
+        ];
+        (rule, operations)
+    });
+    cases.into()
 }
 
 fn merges() -> Vec<Case> {

@@ -7,7 +7,7 @@ use sink_testkit::sqs::SqsServer;
 use crate::support::service::Service;
 use crate::support::stores::store_url;
 use crate::support::{
-    Workplace, client, complete, postgres, server_with, signal, sqs_sink, stored_bodies,
+    Ran, Workplace, client, complete, postgres, server_with, signal, sqs_sink, stored_bodies,
 };
 use crate::wait::{eventually, until};
 
@@ -125,6 +125,14 @@ url = "{store}"
 
     pub(crate) async fn post(&self, path: &str) {
         self.call(Method::POST, path, Value::Null, 200).await;
+    }
+
+    /// Runs a command against the admin API, and requires that it succeeds.
+    pub(crate) async fn operate(&self, line: &str) -> Ran {
+        let words = line.split(' ').chain(["--url", &self.service.admin]);
+        let ran = self.workplace.run(&Vec::from_iter(words)).await;
+        assert_eq!(ran.status, 0, "{line}: {}{}", ran.stdout, ran.stderr);
+        ran
     }
 
     pub(crate) async fn put_sinks(&self, path: &str, sinks: Value) -> Value {

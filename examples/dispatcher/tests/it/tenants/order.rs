@@ -1,11 +1,12 @@
-//! Strict order in ordinary trouble: a missing queue, and a rollout that changes the queue.
+//! Strict order in ordinary trouble: a missing queue, a rollout that changes the queue, and replays.
 
 use std::mem::replace;
 use std::ops::Range;
 
+use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::fixture::Host;
+use super::fixture::{ACME, Host, with};
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{has, stored_bodies};
@@ -72,5 +73,72 @@ async fn a_rollout_changes_the_queue_of_an_ordered_sink_once() {
     expect_in_order(&host, "old", 0..20).await;
 }
 
-on_both_stores!(a_missing_queue_delays_an_ordered_sink_and_reorders_nothing);
+/// Gives `acme` an ordered sink for this queue, and then sends it these hooks.
+async fn move_and_send(host: &Host, queue: &str, numbers: Range<usize>) {
+    let sink = with(host.sink(queue, queue), "ordered", true);
+    host.put_sinks(ACME, json!([sink])).await;
+    for number in numbers {
+        host.send("acme/shop", &number.to_string()).await;
+    }
+}
+
+async fn until_none_is_pending(host: &Host) {
+    host.wait_for("/v1/hooks?state=waiting", "entries", json!([]))
+        .await;
+}
+
+async fn a_replay_after_a_move_keeps_strict_order() {
+    let host = start("main").await;
+    // Several moves, so that some step of the replay has hooks of both sinks.
+    for first in [0, 10, 20] {
+        host.put_sinks(ACME, json!(["main"])).await;
+        for number in first..first + 7 {
+            host.send("acme/shop", &number.to_string()).await;
+        }
+        until_none_is_pending(&host).await;
+        move_and_send(&host, "new", first + 7..first + 10).await;
+        until_none_is_pending(&host).await;
+    }
+
+    // With the default lag, a busy machine would replay one hook at a time.
+    let replay =
+        json!({"kind": "delivered", "tenant": "acme", "since": "1h", "max_lag_ms": 600_000});
+    let live = stored_bodies(&host.sqs, "new").len();
+    host.call(Method::POST, "/v1/replays", replay, 202).await;
+    let replayed = || stored_bodies(&host.sqs, "new").split_off(live);
+    until("30 replayed hooks", async || replayed().len() >= 30).await;
+    assert_eq!(replayed(), Vec::from_iter((0..30).map(|it| it.to_string())));
+}
+
+async fn a_move_keeps_the_order_of_requeued_hooks_that_are_blocked() {
+    let host = Host::start("[dispatch.retry]\nbase_ms = 3600000\nmax_ms = 3600000").await;
+    move_and_send(&host, "old", 0..4).await;
+    until_none_is_pending(&host).await;
+    let hooks = host.get("/v1/hooks").await;
+    let hooks = hooks["entries"].as_array().unwrap().iter().rev();
+    let ids = Vec::from_iter(hooks.map(|hook| hook["id"].as_str().unwrap()));
+
+    move_and_send(&host, "missing", 0..0).await;
+    for id in &ids {
+        host.post(&format!("/v1/hooks/{id}/resend")).await;
+    }
+    until(
+        "the first hook has failed, and blocks the others",
+        async || host.get("/v1/blocked-keys").await["entries"][0]["waiting"] == 3,
+    )
+    .await;
+
+    // The second hook becomes the head, and has not failed when it moves.
+    host.post("/v1/tenants/acme/pause").await;
+    host.operate(&format!("abandon {}", ids[0])).await;
+    move_and_send(&host, "new", 0..0).await;
+    host.post("/v1/tenants/acme/resume").await;
+    expect_in_order(&host, "new", 1..4).await;
+}
+
+on_both_stores!(
+    a_missing_queue_delays_an_ordered_sink_and_reorders_nothing,
+    a_replay_after_a_move_keeps_strict_order,
+    a_move_keeps_the_order_of_requeued_hooks_that_are_blocked,
+);
 on_postgres!(a_rollout_changes_the_queue_of_an_ordered_sink_once);

@@ -25,9 +25,11 @@ target AS MATERIALIZED (
     SELECT r.hook, t.sink, t.origin, r.tenant, r.replay, r.is_replaced, t.sink = ANY(r.missing) AS is_missing, CASE
         -- A node of an earlier version gives an enqueued hook this position, and all nodes must agree.
         WHEN r.sink = '{UNROUTED}' AND EXISTS(SELECT FROM nodes WHERE version < 14) THEN (SELECT now_ms())
-        -- A replayed one would look late, and pass live ones. If it has failed or is blocked, the
-        -- time at which it was requeued is lost.
+        -- A replayed one would look late, and pass live ones. If it has failed, the time at which it
+        -- was requeued is lost.
         WHEN r.replay IS NOT NULL AND r.attempts = 0 AND r.due <> {BLOCKED} THEN r.due
+        WHEN r.replay IS NOT NULL AND r.attempts = 0 THEN coalesce(
+            (SELECT q.due FROM key_queue q WHERE q.hook = r.hook AND q.sink = r.sink), r.hook >> {COUNTER_BITS})
         -- The time of acceptance: its backoff ends, and it regains its position.
         ELSE least(r.due, r.hook >> {COUNTER_BITS}) END AS due,
         -- Otherwise discarding the successor would hide the hook from replays of delivered ones.

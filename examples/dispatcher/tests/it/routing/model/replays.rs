@@ -57,6 +57,16 @@ impl Model {
         self.replays.len()
     }
 
+    /// Whether a replay that starts now might not finish within its step.
+    pub(crate) fn may_delay_replay(&self) -> bool {
+        let responds = |it: &Behaviour| matches!(it, Behaviour::Works | Behaviour::Rejects);
+        let is_waiting = |(id, hook): (&HookId, &Hook)| hook.is_pending() || self.awaits_sinks(*id);
+        self.pauses != Pauses::default()
+            || !self.replays.is_empty()
+            || !self.behaviours.iter().all(responds)
+            || self.hooks.iter().any(is_waiting)
+    }
+
     pub(super) fn start_replay(
         &mut self,
         replay: &Replay,
@@ -141,8 +151,13 @@ impl Model {
             let request = self.replays.get_mut(&id).unwrap();
             request.has_lost_entries |= listed < request.waiting || has_rival;
         }
+        let finished = by_hook.keys().filter(|id| !self.hooks[id].is_pending());
+        let finished = Vec::from_iter(finished.copied());
         for (hook, ids) in by_hook {
             self.advance_in_any_order(Vec::from_iter(ids), hook, response, choices);
+        }
+        if ids.len() == 1 && response.queued_before_cancel.is_none() {
+            self.keep_original_order(&finished);
         }
         for id in ids {
             let is_stopped = has_lost_sink(self, id) || response.queued_before_cancel.is_some();
@@ -157,6 +172,25 @@ impl Model {
             let may_wait = request.has_lost_entries && self.pauses != Pauses::default();
             if is_stopped || waiting == 0 && !may_wait {
                 self.replays.remove(&id);
+            }
+        }
+    }
+
+    /// Puts each hook that a replay has just queued behind the earlier ones, at an ordered sink.
+    /// Hooks with several deliveries, which may have split or merged, are not checked.
+    fn keep_original_order(&mut self, hooks: &[HookId]) {
+        let mut queues = BTreeMap::<_, BTreeSet<HookId>>::new();
+        for id in hooks {
+            let hook = &self.hooks[id];
+            if let [only] = &hook.deliveries[..]
+                && only.state == State::Pending
+                && self.is_ordered(&only.place.name)
+            {
+                let queue = queues
+                    .entry((hook.tenant, hook.source, only.place.name.clone()))
+                    .or_default();
+                self.hooks.get_mut(id).unwrap().deliveries[0].behind = Some(queue.clone());
+                queue.insert(*id);
             }
         }
     }
