@@ -64,4 +64,15 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await picture('many-sinks');
   await page.getByRole('searchbox', { name: 'Sink' }).fill('T21:out8');
   await page.getByRole('rowheader', { name: 't21:out8' }).waitFor();
+
+  // Without the tenant's last sink, the backlog of a source that follows it is not delivered.
+  await api('PUT', 'tenants/t10/sinks', { sinks: [sinks[0]] });
+  await api('POST', 'tenants/t10/sources', { name: 'billing' });
+  await fetch(`${hooks}/webhooks/t10/billing`, { method: 'POST', body });
+  await page.goto(`${admin}/#tenant?tenant=t10`);
+  await page.getByRole('button', { name: /^Remove/ }).click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByText('are not delivered until you add a sink').waitFor();
+  assert.doesNotMatch(await dialog.innerText(), /No pending hooks/);
+  await page.keyboard.press('Escape');
 }

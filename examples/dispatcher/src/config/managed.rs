@@ -254,8 +254,8 @@ fn reject_redacted(value: &Value, path: &str, problems: &mut Problems) {
     match value {
         Value::String(text) if text.contains("REDACTED") => problems.add(
             path,
-            "contains \"REDACTED\"; replace the placeholder with the real secret, or set \
-             keep_unchanged and change nothing but filters and delivery options",
+            "contains \"REDACTED\"; enter this secret again (keep_unchanged keeps a sink's secrets only \
+             if nothing but its filter and delivery options changes)",
         ),
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {

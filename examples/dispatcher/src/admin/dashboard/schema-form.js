@@ -84,7 +84,7 @@ function field(name, schema, value, isRequired) {
   Object.assign(input, { id: `option-${name}`, required: isRequired && !isSecret, spellcheck: false });
   input.setAttribute('aria-describedby', `help-${name}`);
   if (schema.examples) input.placeholder = format(schema.examples[0]);
-  if (isSecret) input.placeholder = 'Leave empty to keep the stored secret';
+  if (isSecret) input.placeholder = 'Stored secret: enter it again if the destination changes';
   else if (value != null) input.value = format(value);
   const initial = input.value;
 

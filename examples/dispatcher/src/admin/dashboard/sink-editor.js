@@ -28,6 +28,10 @@ const KEEPS_SECRETS =
   'Stored secrets are kept if only filter, ordered, ordering_key, concurrency or rate_limit changes. ' +
   'For any other change, enter them again.';
 
+const WITHOUT_SINKS =
+  'The tenant will use the sinks of each source. If a source has none, its pending and new hooks ' +
+  'are not delivered until you add a sink.';
+
 const CHECKS = {
   ok: { level: 'ok', text: 'the destination is reachable' },
   skipped: { level: 'info', text: 'the options are valid, but the destination was not verified' },
@@ -208,8 +212,13 @@ export async function removeSink(tenant, index) {
   const change = await putSinks(tenant, remaining, { dry_run: true });
   ask({
     title: `Remove ${definitionOf(removed).name ?? 'a sink'} from ${tenant.tenant}`,
-    text: !remaining.length && 'The tenant will use the sinks of each source.',
-    fields: report({ ...change, checks: [] }),
+    text: !remaining.length && WITHOUT_SINKS,
+    // The hooks that wait for new sinks do not move, so the lack of moves does not mean that none is affected.
+    fields: report({
+      ...change,
+      checks: [],
+      moves: remaining.length || change.moves?.length ? change.moves : undefined,
+    }),
     go: 'Remove the sink',
     danger: true,
     run: () => saveSinks(tenant, remaining, change),

@@ -164,15 +164,15 @@ async fn route_again(
 fn unroutable(cause: Unroutable) -> ApiError {
     match cause {
         Unroutable::TenantDeleted => ApiError::conflict("tenant_deleted").with_message(
-            "the hook's tenant was deleted; start a replay with `to` if it is still needed",
+            "the hook's tenant was deleted; start a replay with `to` and its `id` if it is still needed",
         ),
         Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found")
             .with_message("the hook's tenant was removed with its own sinks; configure it again"),
         Unroutable::NoRoute => ApiError::not_found("source_not_found").with_message(
-            "the hook's source was removed; configure it again, or start a replay with `to`",
+            "the hook's source was removed; configure it again, or start a replay with `to` and the hook's `id`",
         ),
         Unroutable::NoSink => ApiError::not_found("sink_not_found").with_message(
-            "the hook's route has no such sink; to reach another sink, start a replay with `to`",
+            "the hook's route has no such sink; to reach another sink, start a replay with `to` and the hook's `id`",
         ),
         Unroutable::Filtered => ApiError::conflict("hook_filtered")
             .with_message("the current filters do not select this hook"),

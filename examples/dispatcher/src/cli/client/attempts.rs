@@ -145,7 +145,7 @@ impl Attempts<'_> {
 }
 
 /// Whether the sink, the hook's tenant or the only node is paused, as far as the token may know.
-async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
+pub(super) async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
     let tenant = hook.summary.tenant_id.as_deref().unwrap_or(DEFAULT_TENANT);
     let status = async {
         let query = StatusQuery {

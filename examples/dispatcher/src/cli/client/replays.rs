@@ -1,6 +1,6 @@
 //! `replay` and `replays`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::api::Api;
+use super::attempts::is_paused;
 use super::names;
 use super::output::{Output, optional, time, variant};
 use crate::admin::types::{
@@ -18,12 +19,15 @@ use crate::admin::types::{
     ReplayToOptions, Replays, RequestedState, Time,
 };
 use crate::cli::args::operate::{ReplayArgs, WhichArgs};
+use crate::tenant::DEFAULT_TENANT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_POLLS: u32 = 8;
 const MAX_INSPECTED_HOOKS: usize = 1_000;
+/// Each costs several requests.
+const MAX_INSPECTED_LANES: usize = 10;
 const NO_DEAD_LETTERS: &str =
-    "no dead letter matches; to replay other hooks, add --delivered or --filtered";
+    "no dead letter matches; to replay other hooks, add --delivered or --filtered, with --since";
 
 pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> Result<Output> {
     let (sink, source, tenant) = (
@@ -248,7 +252,7 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
         // A route change can filter requeued deliveries, so the counts may never add up.
         let is_stalled =
             idle_polls.is_power_of_two() && (idle_polls >= IDLE_POLLS || unsettled(&replay) <= 0);
-        let is_settled = is_stalled && has_nothing_pending(api, &replay).await?;
+        let is_settled = is_stalled && has_nothing_pending(api, &replay, &mut told).await?;
 
         sleep(POLL_INTERVAL).await;
         let newer: Replay = api.get(&["replays", &replay.id]).send().await?;
@@ -271,8 +275,13 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
     Ok(replay)
 }
 
-/// In doubt, it is true only if the counts cannot show the end either.
-async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
+/// In doubt, it is true only if the counts cannot show the end either. Reports the pauses that delay
+/// the replay's deliveries, unless they are in `told`.
+async fn has_nothing_pending(
+    api: &Api,
+    replay: &Replay,
+    told: &mut HashSet<String>,
+) -> Result<bool> {
     let filter = HookFilter {
         source_id: replay.filter.source_id.clone(),
         tenant: replay.filter.tenant.clone(),
@@ -282,12 +291,27 @@ async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
     let pending = api.list::<HookRecord>("hooks", &filter, None, MAX_INSPECTED_HOOKS);
     let page = names::if_permitted(pending.await)?;
 
-    let hooks = page.iter().flat_map(|page| &page.entries);
-    let mut deliveries = hooks.flat_map(|hook| &hook.deliveries);
-    let is_pending = deliveries.any(|delivery| {
-        Some(delivery.state) == HookState::Waiting.of_delivery()
-            && delivery.replay_id.as_ref() == Some(&replay.id)
-    });
+    let mut lanes = BTreeMap::new();
+    for hook in page.iter().flat_map(|page| &page.entries) {
+        let tenant = hook.summary.tenant_id.as_deref().unwrap_or(DEFAULT_TENANT);
+        let pending = hook.deliveries.iter().filter(|delivery| {
+            Some(delivery.state) == HookState::Waiting.of_delivery()
+                && delivery.replay_id.as_ref() == Some(&replay.id)
+        });
+        lanes.extend(pending.map(|delivery| ((tenant, &*delivery.sink), hook)));
+    }
+
+    let is_pending = !lanes.is_empty();
+    for ((tenant, sink), hook) in lanes.into_iter().take(MAX_INSPECTED_LANES) {
+        let cause = format!(
+            "delivery for the tenant `{tenant}` to the sink `{sink}` is paused; see `dispatcher status`"
+        );
+        if !told.contains(&cause) && is_paused(api, hook, sink).await {
+            tell(&format!("waiting: {}", escape(&cause)));
+            told.insert(cause);
+        }
+    }
+
     if is_pending || page.is_some_and(|page| page.next_cursor.is_none()) {
         return Ok(!is_pending);
     }

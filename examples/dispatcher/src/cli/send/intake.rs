@@ -194,7 +194,7 @@ impl Intake {
     ) -> Result<Routed, SinkError> {
         let key_fields = source.map_or(&[][..], Source::key_fields);
         let routed = self.routes.route_with_key(&hook.envelope, key_fields);
-        let mut routed = routed.ok_or_else(|| tenants.no_route(hook.envelope.source_id()))?;
+        let mut routed = routed.ok_or_else(|| tenants.no_route(&hook.envelope))?;
         tenants.check_tenant(&hook.envelope, source)?;
         if let Some(only) = hook.only_sink.as_deref() {
             let is_only = |sink: &Arc<str>| &**sink == only;

@@ -121,7 +121,15 @@ impl Tenants {
         Some(self.sources.get(None, hook.source_id()).ok()?.source)
     }
 
-    pub(super) fn no_route(&self, source: &str) -> SinkError {
+    pub(super) fn no_route(&self, hook: &Envelope) -> SinkError {
+        let source = hook.source_id();
+        let own = format!("{}.{source}", TenantKey::of_hook(hook).name());
+        if !matches!(self.sources.get(None, &own), Err(NoEndpoint::Unknown)) {
+            let text =
+                format!("there is no source `{source}`: write `{own}`, the id of the tenant's own");
+            return SinkError::config("NoRoute", text);
+        }
+
         let Some(similar) = self.sources.similar_to(source) else {
             return no_route(source);
         };

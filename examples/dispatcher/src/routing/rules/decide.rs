@@ -536,13 +536,17 @@ impl View {
 }
 
 fn tenant_deleted() -> SinkError {
-    let text = "the hook's tenant was deleted: replay it with `--to SINK` if it is still needed, then discard this dead letter";
+    let text = "the hook's tenant was deleted: if the hook is still needed, run \
+                `dispatcher replay --to SINK --id ID`; if it is delivered and this dead letter remains, run \
+                `dispatcher discard ID`. To replay all its tenant's hooks, even delivered ones, use \
+                `--tenant NAME --until TIME_OF_DELETION` instead of --id";
     SinkError::config("TenantRemoved", text)
 }
 
 fn chosen_sink_removed(sink: &str) -> SinkError {
     let text = format!(
-        "the sink `{sink}`, which a replay chose, was removed or has another destination: discard this dead letter, and replay the hook with `--to SINK` if it is still needed"
+        "the sink `{sink}`, which a replay chose, was removed or has another destination: if the hook is \
+         still needed, run `dispatcher replay --to SINK --id ID`; once it is delivered, discard this dead letter"
     );
     SinkError::config("RouteRemoved", text)
 }

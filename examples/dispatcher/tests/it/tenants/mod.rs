@@ -1,5 +1,6 @@
 //! Tenants and sources that change while `serve` runs.
 
+mod advice;
 mod broken;
 mod changes;
 mod embedder;
