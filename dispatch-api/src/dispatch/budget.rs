@@ -4,8 +4,8 @@
 //! its latency and its failures. To *claim* deliveries is to take them from the outbox, and a *claim*
 //! is one such call. Neither has to do with claim checks.
 //!
-//! Failing lanes may hold an eighth of the claimed deliveries. Slow and hanging lanes may hold five
-//! eighths together, and hanging lanes alone a quarter. A quarter therefore remains for fast lanes.
+//! Failing lanes may hold an eighth of the claimed deliveries. Slow and hanging lanes may hold half
+//! together, and hanging lanes alone a quarter. Three eighths therefore remain for fast lanes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

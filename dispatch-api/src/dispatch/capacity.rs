@@ -29,11 +29,11 @@ const RESERVE_SHARES: Load = Load {
     bytes: 128,
 };
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
-/// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
-/// share of a faster class (the Containment invariant in `scheduler`).
+/// together. The fast lanes keep an eighth besides the reserve, and a hanging or slow lane cannot
+/// take the share of a faster class (the Containment invariant in `scheduler`).
 const SHARES: [(&[Class], usize); 3] = [
     (&[Class::Failing], 1),
-    (&[Class::Slow, Class::Hanging], 5),
+    (&[Class::Slow, Class::Hanging], 4),
     (&[Class::Hanging], 2),
 ];
 
@@ -357,7 +357,15 @@ mod tests {
         };
         // With the default settings, one sink may hold 2,048 deliveries.
         let held = [Class::Hanging, Class::Slow, Class::Failing].map(&mut fill);
-        assert_eq!(held, [512, 1_280, 1_536]);
+        assert_eq!(held, [512, 1_024, 1_280]);
+    }
+
+    #[test]
+    fn full_budgets_leave_a_fast_lane_more_than_a_share_of_the_reserve() {
+        let mut capacity = Capacity::new(&DispatchSettings::default());
+        let [(_, failing), (_, slow), _] = SHARES;
+        capacity.held.deliveries = capacity.max.deliveries * (failing + slow) / 8;
+        assert_eq!(capacity.room("healthy", "").deliveries, 256);
     }
 
     #[test]

@@ -169,7 +169,8 @@ impl<K> Claim<K> {
     }
 
     /// Returns how many more deliveries can be claimed now for this sink, across all tenants. If it
-    /// is 0, the outbox can skip the sink.
+    /// is 0, the outbox can skip the sink. When capacity is short, it is offered in portions, so this
+    /// number may fall more slowly than deliveries are claimed.
     #[must_use]
     pub fn left_at(&self, sink: &str) -> usize {
         self.capacity.left_at(sink)

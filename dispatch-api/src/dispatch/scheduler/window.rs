@@ -1,9 +1,9 @@
 //! Windows, which limit how many deliveries one claim may add to each lane (one tenant at one
 //! sink).
 //!
-//! A lane claims enough deliveries to refill its slots until the next claim. One sink holds at most
-//! half of `dispatch.max_inflight`, so that setting must be raised if a sink's requests in flight
-//! carry more than about 1,000 hooks.
+//! A lane claims enough deliveries to refill its slots until the next claim. A busy sink holds
+//! three eighths of `dispatch.max_inflight`, so that setting must be raised if a sink's requests in flight
+//! carry more than about 750 hooks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
