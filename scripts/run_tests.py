@@ -73,7 +73,7 @@ def parse_programs(cargo_messages: bytes) -> list[Program]:
             folder = Path(artifact["manifest_path"]).parent
             target = artifact["target"]
             name = f"{folder.name}/{target['name']}"
-            if target["kind"] == ["test"] and target["name"] == folder.name:
+            if target["name"] == folder.name and target["kind"] == ["test"]:
                 # The package's unit tests already have that name.
                 name += "-it"
             programs.append(Program(name, folder, [artifact["executable"]]))
