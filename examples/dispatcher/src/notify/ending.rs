@@ -22,6 +22,19 @@ pub(super) fn paused(problems: &[Problem]) -> BTreeSet<String> {
     paused.map(|name| name.to_string()).collect()
 }
 
+/// The tenants whose hooks wait at a paused sink that this incident has reported. If the incident's
+/// own sink is deleted, any paused sink may have taken over its backlog.
+fn held_tenants(notice: &Notice, problems: &[Problem], is_deleted: bool) -> BTreeSet<String> {
+    let is_reported = |sink: Name<'_>| {
+        let (level, name) = (Level::Warning, sink.to_string());
+        (notice.reported.as_ref()).is_some_and(|it| it.contains(&Affected { level, name }))
+    };
+    let paused = problems.iter().filter(|it| it.kind == Kind::SinkPaused);
+    let paused = paused.filter(|it| is_deleted || it.owner().is_some_and(is_reported));
+    let tenants = paused.flat_map(|it| &it.tenants);
+    tenants.map(|it| Name::Tenant(it).to_string()).collect()
+}
+
 /// The part of an incident that has not recovered.
 #[derive(Default)]
 pub(super) struct Remainder {
@@ -49,7 +62,11 @@ impl Remainder {
             None => it.topic().kind == subject.topic().kind && notice.covers(it),
         });
         let failing = BTreeSet::from_iter(failing.flat_map(names_in).map(|it| it.to_string()));
-        let is_paused = |name: &String| subject.is_of_delivery() && paused.contains(name);
+        let role = owner.map(role_of);
+        let held = held_tenants(notice, problems, role == Some(Role::Deleted));
+        let is_paused = |name: &String| {
+            subject.is_of_delivery() && (paused.contains(name) || held.contains(name))
+        };
         let is_sink_paused = owner.is_some_and(|it| is_paused(&it.to_string()));
 
         let reported = notice.reported.iter().flatten();
@@ -61,7 +78,8 @@ impl Remainder {
         let affected = BTreeSet::from_iter(affected.cloned());
 
         // One tenant must not hide that a destination which it shares has recovered.
-        let is_whole = subject.kind == Kind::SinkDown && owner.map(role_of) == Some(Role::Shared);
+        let is_whole = matches!(subject.kind, Kind::SinkDown | Kind::SinkFailing)
+            && role == Some(Role::Shared);
         let mut tenants = subject
             .tenants
             .iter()
@@ -91,6 +109,7 @@ pub(super) fn explain(
     let dead = problems.iter().find(|it| it.kind == Kind::DeadLetters)?;
     let is_affected =
         !dead.sinks.is_disjoint(&subject.sinks) && !dead.tenants.is_disjoint(&subject.tenants);
-    let text = " Its hooks are no longer being retried, but dead letters remain: check the destination, and replay them.";
+    let text =
+        " No hook is failing now, but dead letters remain: replay them once the destination works.";
     (subject.is_of_delivery() && is_affected).then(|| text.to_owned())
 }

@@ -72,6 +72,10 @@ impl Problem {
         if self.scope != current.scope || self.is_failure() && !current.is_failure() {
             return false;
         }
+        // Requests that reach no source, such as a deleted one, say nothing about these sources.
+        if self.kind == Kind::Rejections && !self.sources.is_empty() && current.sources.is_empty() {
+            return false;
+        }
 
         if self.topic().kind != Kind::SinkDown {
             return self.kind == current.kind || self.has_worsened_to(current);

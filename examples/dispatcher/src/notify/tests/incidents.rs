@@ -48,6 +48,40 @@ async fn a_second_customer_has_its_own_incident_and_a_pause_ends_none() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_incident_stays_open_while_its_backlog_waits_at_a_paused_successor() {
+    let mut all = Customers::start("critical", DAY).await;
+    all.add("acme").await;
+    all.fail("acme", Fault::Unavailable, 2).await;
+    let id = only(&all.run(260).await, "queue-of-acme");
+
+    all.live().set_sink_paused("main", true).await.unwrap();
+    all.complete(all.add_at("acme", json!("main"))).await;
+    assert_eq!(all.run(150).await, NOTHING);
+
+    repair("acme");
+    all.live().set_sink_paused("main", false).await.unwrap();
+    assert_eq!(only(&all.run(150).await, "Resolved"), id);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_to_a_deleted_source_keep_no_shared_incident_open() {
+    let mut all = Customers::start("critical", DAY).await;
+    for tenant in ["a", "b", "c", "d"] {
+        all.add_with_source(tenant).await;
+        all.reject(&format!("{tenant}.billing"), tenant, "no_match", 401);
+    }
+    all.run(80).await;
+    assert_eq!(all.open().len(), 4, "{}", all.log());
+
+    let deletion = all
+        .live()
+        .delete_source("d", "billing", Removal::DeadLetter);
+    all.complete(deletion).await.unwrap();
+    all.reject("d/billing", "", "unknown_source", 404);
+    only(&all.run(80).await, "No longer configured: source d.billing");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_quarantine_of_one_customer_keeps_no_incident_of_another_open() {
     let mut all = Customers::start("critical", DAY).await;
     for (tenant, count) in [("acme", 22), ("globex", 1)] {

@@ -156,7 +156,7 @@ async fn every_lasting_outage_is_in_an_incident_that_ends_with_its_cause() {
                 2..=5 => {
                     customer
                         .set_paused(&all, !customer.is_paused, index % 2 == 1)
-                        .await
+                        .await;
                 }
                 _ if customer.outage.take().is_some() => repair(&customer.name),
                 _ => customer.fail(&all, &mut rng).await,

@@ -206,8 +206,11 @@ async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize
         // The retries of a single hook may have failed for a reason of its own.
         let is_backlog = history.recent_dead_letters + row.get::<i64>("dead")? > 1;
         let tried_at = row.get::<Option<i64>>("first_tried_at")?;
-        let tried_at = tried_at.filter(|at| is_backlog && *at > history.delivered_at);
-        history.first_dead_letter_at = tried_at.or(row.get("first_dead_at")?);
+        let dead_at: Option<i64> = row.get("first_dead_at")?;
+        // With concurrent requests, the first failure can precede the last success.
+        let tried_at = tried_at.filter(|_| is_backlog && dead_at > Some(history.delivered_at));
+        let failing_since = tried_at.map(|at| at.max(history.delivered_at + 1));
+        history.first_dead_letter_at = failing_since.or(dead_at);
 
         let at = &mut history.earlier_dead_letter_at;
         *at = (*at).max(row.get("first_at")?);
