@@ -22,7 +22,7 @@ impl<T> Queue<T> {
         let mut entries = Vec::with_capacity(self.settings.max_entries.get());
         let (mut bytes, mut oldest) = (0, None::<Instant>);
         let mut reserved = Reserved::default();
-        reserved.tenants.reserve(entries.capacity());
+        reserved.tenants.reserve(self.settings.max_entries.get());
         let mut unfinished = None;
 
         while entries.len() < self.settings.max_entries.get()
