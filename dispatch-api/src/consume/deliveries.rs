@@ -148,6 +148,11 @@ impl<H: Handler> Deliveries<H> {
             return Next::Later;
         }
 
+        // With several polls, a failing consumer would win and lock the groups of healthy ones.
+        if self.breaker.is_open() && self.broker.locks_groups && self.intake.reserved() > 0 {
+            return Next::Later;
+        }
+
         let free = concurrency.saturating_sub(self.handlers);
         let room = match self.breaker.permit(self.held.len()) {
             Permit::Unlimited => free,
