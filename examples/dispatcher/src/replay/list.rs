@@ -4,7 +4,7 @@
 //! The leader reviews the list after a route change, and about every five minutes. Each entry is
 //! also routed again at the moment when it is queued.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -26,6 +26,9 @@ pub(super) struct Planned {
     pub(super) entry: ReplayEntry,
     pub(super) delivery: Delivery,
     pub(super) action: ReplayAction,
+    /// If the delivery moves to several sinks, those that keep order. It is listed under each of
+    /// them, so that their later entries cannot overtake it.
+    pub(super) ordered: Vec<SinkId>,
 }
 
 impl Planned {
@@ -37,8 +40,11 @@ impl Planned {
             .collect()
     }
 
-    /// Whether the entry is listed under one of those lanes, or rightly under none.
+    /// Whether the entry is listed under a lane to which it belongs, or rightly under none.
     pub(super) fn is_in_place(&self) -> bool {
+        if !self.ordered.is_empty() {
+            return self.ordered.contains(&self.entry.lane.sink);
+        }
         let sinks = self.action.sinks();
         match sinks.is_empty() {
             true => self.entry.lane.sink == SinkId::default(),
@@ -46,15 +52,30 @@ impl Planned {
         }
     }
 
-    /// Where it belongs. New deliveries get an entry each, so that every lane keeps its own order,
-    /// whereas a move to several sinks is one step.
+    /// Where it belongs. New deliveries get an entry each, so that every lane keeps its own order.
+    /// A move to several sinks is one step, with an entry under each ordered sink, or else only one.
     pub(super) fn placed(&self) -> Vec<ReplayEntry> {
         let mut sinks = self.action.sinks().into_iter().cloned();
         match self.action {
             ReplayAction::Add(_) => sinks.map(|sink| self.under(sink)).collect(),
+            _ if !self.ordered.is_empty() => {
+                Vec::from_iter(self.ordered.iter().map(|sink| self.under(sink.clone())))
+            }
             _ if self.is_in_place() => vec![self.entry.clone()],
             _ => vec![self.under(sinks.next().unwrap_or_default())],
         }
+    }
+
+    /// Whether `other`, under whichever lane, repeats the same delivery.
+    pub(super) fn is_same_as(&self, other: &ReplayEntry) -> bool {
+        (other.hook, &other.repeats) == (self.entry.hook, &self.entry.repeats)
+    }
+
+    /// Whether `other` comes first at one of this entry's ordered sinks.
+    pub(super) fn follows(&self, other: &ReplayEntry) -> bool {
+        self.ordered.contains(&other.lane.sink)
+            && other.lane.tenant == self.entry.lane.tenant
+            && (other.dead_at, other.hook) < (self.entry.dead_at, self.entry.hook)
     }
 
     /// Leaves the new deliveries of other lanes to their own entries.
@@ -101,12 +122,19 @@ pub(super) async fn plan(
     let actions = router.plan_replay(replay, &mut candidates).await?;
     let mut planned = Vec::new();
     for ((entry, candidate), action) in due.into_iter().zip(actions) {
+        let mut ordered = match &action {
+            ReplayAction::Requeue(sinks) if sinks.len() > 1 => sinks.clone(),
+            _ => Vec::new(),
+        };
+        ordered.retain(|sink| router.keeps_order(sink, &candidate.delivery));
+
         match action {
             ReplayAction::Skip => changes.removed.push(entry),
             action => planned.push(Planned {
                 entry,
                 delivery: candidate.delivery,
                 action,
+                ordered,
             }),
         }
     }
@@ -123,6 +151,9 @@ struct Review {
 pub(super) struct List {
     /// The lanes that may have entries.
     pub(super) lanes: BTreeSet<Lane>,
+    /// The ordered lanes whose first entry waits, directly or behind others, for a lane that takes
+    /// no entries now. The value is that lane.
+    pub(super) blocked_by: HashMap<Lane, Lane>,
     /// Where the search for entries continues.
     pub(super) cursor: Option<DeadLetterCursor>,
     /// The routes under which every entry is in its place, if any.
@@ -139,6 +170,7 @@ impl List {
         Ok(Self {
             reviewed: lanes.is_empty().then(|| store.router().epoch()),
             lanes,
+            blocked_by: HashMap::new(),
             cursor: None,
             review: None,
             next_review: Instant::now(),
@@ -194,6 +226,7 @@ impl List {
         let Some(last) = entries.last().cloned() else {
             (self.reviewed, self.is_out_of_order) = (Some(review.epoch), false);
             self.next_review = Instant::now() + review.started.elapsed() * REVIEW_DELAY_FACTOR;
+            self.blocked_by.clear();
             self.lanes = store
                 .lanes_with_entries(replay)
                 .await?

@@ -11,7 +11,8 @@ use super::list::{List, Planned, plan};
 use super::pace::{MAX_BATCH, Pace, STEP};
 use super::window::{Room, Window};
 use crate::model::{
-    Addition, EntryChanges, Lane, Replay, ReplayKind, Result, SinkId, SinkNames as _, StoreError,
+    Addition, EntryChanges, Lane, Replay, ReplayEntry, ReplayKind, Replayable, Result, SinkId,
+    SinkNames as _, StoreError,
 };
 use crate::routing::ReplayAction;
 use crate::store::Backend;
@@ -21,6 +22,8 @@ use crate::tenant::TenantKey;
 const MIN_FAILURES: i64 = 100;
 /// The most lanes that one step reads.
 const MAX_LANES: usize = 100;
+/// The most blocked lanes whose first entry one step reads again. A review finds the others.
+const MAX_RECHECKED_LANES: usize = 10;
 const MIN_DELAY: Duration = Duration::from_millis(5);
 
 /// Why a lane takes no entries, however much room its sink has.
@@ -93,7 +96,10 @@ impl Run {
             room: window.room(replay),
             holds: HashMap::new(),
         };
-        let lanes = Vec::from_iter(list.lanes_after(self.last_lane.as_ref()));
+        step.unblock(list).await?;
+
+        let lanes = list.lanes_after(self.last_lane.as_ref());
+        let lanes = Vec::from_iter(lanes.map(|lane| list.blocked_by.get(lane).unwrap_or(lane)));
         let shares = step.share(&lanes, allowed).await?;
         let waiting = step.cause_to_wait(&lanes).filter(|_| !is_listing);
         if !shares.is_empty() {
@@ -202,6 +208,25 @@ impl Step<'_> {
         self.hold(lane).is_some() || self.room.is_stuck(lane) && self.room.at(lane) == 0
     }
 
+    /// Unblocks the lanes whose other lane takes entries again, or whose first entry is no longer due.
+    async fn unblock(&mut self, list: &mut List) -> Result<()> {
+        self.find_holds(list.blocked_by.values().cloned().collect())
+            .await?;
+        list.blocked_by.retain(|_, other| self.is_waiting(other));
+        if list.blocked_by.is_empty() {
+            return Ok(());
+        }
+
+        let lanes = list.blocked_by.keys().take(MAX_RECHECKED_LANES);
+        let lanes = Vec::from_iter(lanes.map(|lane| (lane.clone(), 1)));
+        let entries = self.store.first_entries(self.replay, &lanes).await?;
+        let states = self.store.examine(self.replay, &entries).await?;
+        if !states.iter().all(|it| matches!(it, Replayable::Due(_))) {
+            list.blocked_by.clear();
+        }
+        Ok(())
+    }
+
     /// How many entries to read from each lane, `allowed` in all.
     async fn share(&mut self, lanes: &[&Lane], mut allowed: usize) -> Result<Vec<(Lane, usize)>> {
         let (mut room, mut shares) = (self.room.clone(), Vec::new());
@@ -252,20 +277,33 @@ impl Step<'_> {
         self.find_holds(planned.iter().flat_map(Planned::lanes).collect())
             .await?;
 
-        let (mut admitted, mut kept) = (Vec::new(), HashSet::new());
+        let mut ahead = self.first_entries_of_splits(&planned).await?;
+
+        let (mut admitted, mut kept) = (Vec::<Planned>::new(), HashSet::new());
         for planned in planned {
-            let lanes = planned.lanes();
+            let (lanes, is_ordered) = (planned.lanes(), !planned.ordered.is_empty());
+            let held = lanes.iter().find(|lane| self.is_waiting(lane));
             if !planned.is_in_place() {
                 changes.added.extend(planned.placed());
                 changes.removed.push(planned.entry);
-            } else if let Some(held) = lanes.iter().find(|lane| self.is_waiting(lane)) {
+            } else if is_ordered && admitted.iter().any(|it| it.is_same_as(&planned.entry)) {
+                // It was admitted under another of its lanes.
+            } else if let Some(held) = held.filter(|_| !is_ordered) {
                 changes.added.push(planned.under(held.sink.clone()));
                 changes.removed.push(planned.entry);
             } else if kept.contains(&planned.entry.lane)
+                || held.is_some()
                 || lanes.iter().any(|lane| self.room.at(lane) == 0)
+                || ahead.iter().any(|entry| planned.follows(entry))
             {
-                kept.insert(planned.entry.lane);
+                let held = held.or_else(|| lanes.iter().find_map(|it| list.blocked_by.get(it)));
+                if kept.insert(planned.entry.lane.clone())
+                    && let Some(held) = held.filter(|_| is_ordered).cloned()
+                {
+                    list.blocked_by.insert(planned.entry.lane, held);
+                }
             } else {
+                ahead.retain(|entry| !planned.is_same_as(entry));
                 lanes.iter().for_each(|lane| self.room.take(lane, 1));
                 admitted.push(planned);
             }
@@ -285,10 +323,11 @@ impl Step<'_> {
                     .lanes()
                     .into_iter()
                     .for_each(|lane| window.add(lane, planned.entry.hook));
-                changes.removed.push(planned.entry);
+                changes.removed.extend(planned.placed());
             }
         } else {
-            kept.extend(admitted.into_iter().map(|planned| planned.entry.lane));
+            let entries = admitted.iter().flat_map(Planned::placed);
+            kept.extend(entries.map(|entry| entry.lane));
         }
 
         list.change(store, replay, &changes).await?;
@@ -297,6 +336,23 @@ impl Step<'_> {
             list.lanes.remove(lane);
         }
         Ok(queued)
+    }
+
+    /// Reads the lanes of the deliveries that move to several ordered sinks, in each case further
+    /// than this step can get.
+    async fn first_entries_of_splits(&self, planned: &[Planned]) -> Result<Vec<ReplayEntry>> {
+        let splits = planned.iter().filter(|it| it.ordered.len() > 1);
+        let entries = splits.flat_map(Planned::placed);
+        let mut limits = HashMap::<_, usize>::from_iter(entries.map(|entry| (entry.lane, 1)));
+        for lane in planned.iter().flat_map(Planned::lanes) {
+            limits.entry(lane).and_modify(|limit| *limit += 1);
+        }
+
+        let mut entries = Vec::new();
+        for lanes in Vec::from_iter(limits).chunks(MAX_LANES) {
+            entries.extend(self.store.first_entries(self.replay, lanes).await?);
+        }
+        Ok(entries)
     }
 
     /// Returns how many deliveries it added or requeued.

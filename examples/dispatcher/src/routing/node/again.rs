@@ -7,6 +7,7 @@ use super::work::batch_len;
 use crate::model::{Delivery, Key, Replay, ReplayCandidate, ReplayEntry, SinkId, Target};
 use crate::routing::rules::again::{ReplayAction, Unroutable};
 use crate::routing::table::log::Epoch;
+use crate::routing::table::lookup::Routes as _;
 use crate::store_error::Result;
 
 impl Router<'_> {
@@ -58,6 +59,13 @@ impl Router<'_> {
             filtered_at: Vec::new(),
         };
         self.state.view().route_again(hook, &entry, only)
+    }
+
+    /// Whether this sink keeps order on the current route of the delivery's hook.
+    pub(crate) fn keeps_order(self, sink: &SinkId, delivery: &Delivery) -> bool {
+        let view = self.state.view();
+        let route = view.routes().resolve(&delivery.source, &delivery.tenant);
+        route.member(sink).is_some_and(|it| it.keeps_order)
     }
 
     /// Whether a deletion of the hook's tenant has left it in the replay.

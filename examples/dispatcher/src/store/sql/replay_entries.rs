@@ -32,7 +32,8 @@ impl<D: Storage> ReplayEntries for D {
     async fn finish_listing(&self, replay: &Replay) -> Result<()> {
         let sql = format!(
             "UPDATE replays SET listed_cutoff = $2,
-                 total = {}(total, moved + expired + (SELECT count(*) FROM replay_entries WHERE replay = $1 AND repeats <> ''))
+                 total = {}(total, moved + expired + (SELECT count(*) FROM (
+                     SELECT DISTINCT hook, repeats FROM replay_entries WHERE replay = $1 AND repeats <> '') listed))
              WHERE {IS_AS_READ}",
             D::GREATEST
         );

@@ -45,15 +45,11 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
 }
 
 fn replay_order() -> Vec<Case> {
-    let ordered = |name, url| {
-        put([entry(Target::Own(
-            name,
-            Options {
-                url,
-                is_ordered: true,
-            },
-        ))])
+    let strict = |name, url| {
+        let is_ordered = true;
+        entry(Target::Own(name, Options { url, is_ordered }))
     };
+    let ordered = |name, url| put([strict(name, url)]);
     let post = |keys: Range<usize>| {
         Operation::Post(Batch {
             hooks: keys.map(|key| (key, "invoice")).collect(),
@@ -89,7 +85,26 @@ fn replay_order() -> Vec<Case> {
         ];
         (rule, operations)
     });
-    cases.into()
+
+    let split = |pause: Option<&str>| {
+        let mut operations = vec![
+            ordered("old", U1),
+            post(0..4),
+            put([strict("new", U2), strict("out", U3)]),
+            post(4..8),
+        ];
+        operations.extend(pause.map(|it| Operation::PauseSink(it.to_owned())));
+        operations.push(Operation::Replay(Replay::Delivered, Scope::All));
+        operations
+    };
+    let splits = [
+        ("hooks keep their order after a split", split(None)),
+        (
+            "hooks keep their order after a split, beside a paused sink",
+            split(Some("acme:new")),
+        ),
+    ];
+    [cases, splits].concat()
 }
 
 fn merges() -> Vec<Case> {

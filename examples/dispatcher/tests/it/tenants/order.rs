@@ -110,6 +110,43 @@ async fn a_replay_after_a_move_keeps_strict_order() {
     assert_eq!(replayed(), Vec::from_iter((0..30).map(|it| it.to_string())));
 }
 
+async fn a_replay_keeps_strict_order_at_each_sink_that_has_replaced_one() {
+    for (is_first_ordered, is_first_paused) in [(true, false), (true, true), (false, true)] {
+        let host = start("main").await;
+        let first = with(host.sink("first", "old"), "ordered", is_first_ordered);
+        let second = with(host.sink("second", "new"), "ordered", true);
+        let routes = [json!(["main"]), json!([first, second])];
+        for (turn, sinks) in routes.iter().cycle().take(4).enumerate() {
+            host.put_sinks(ACME, sinks.clone()).await;
+            for number in 3 * turn..3 * turn + 3 {
+                host.send("acme/shop", &number.to_string()).await;
+            }
+            until_none_is_pending(&host).await;
+        }
+
+        if is_first_paused {
+            host.post("/v1/sinks/acme:first/pause").await;
+        }
+        let replay = json!({"kind": "delivered", "since": "1h", "max_lag_ms": 600_000});
+        let replay = host.call(Method::POST, "/v1/replays", replay, 202).await;
+        let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
+        if is_first_paused {
+            let cause = "the tenant `acme` or the sink `acme:first` is paused";
+            host.wait_for(&path, "waiting", json!(cause)).await;
+            host.post("/v1/sinks/acme:first/resume").await;
+        }
+        host.wait_for(&path, "state", json!("done")).await;
+        until_none_is_pending(&host).await;
+
+        let expected = Vec::from_iter((0..12).map(|it| it.to_string()));
+        for queue in ["new"].into_iter().chain(is_first_ordered.then_some("old")) {
+            assert_eq!(stored_bodies(&host.sqs, queue).split_off(6), expected);
+        }
+        let replay = host.get(&path).await;
+        assert_eq!([&replay["total"], &replay["moved"]], [24, 24]);
+    }
+}
+
 async fn a_move_keeps_the_order_of_requeued_hooks_that_are_blocked() {
     let host = Host::start("[dispatch.retry]\nbase_ms = 3600000\nmax_ms = 3600000").await;
     move_and_send(&host, "old", 0..4).await;
@@ -139,6 +176,7 @@ async fn a_move_keeps_the_order_of_requeued_hooks_that_are_blocked() {
 on_both_stores!(
     a_missing_queue_delays_an_ordered_sink_and_reorders_nothing,
     a_replay_after_a_move_keeps_strict_order,
+    a_replay_keeps_strict_order_at_each_sink_that_has_replaced_one,
     a_move_keeps_the_order_of_requeued_hooks_that_are_blocked,
 );
 on_postgres!(a_rollout_changes_the_queue_of_an_ordered_sink_once);

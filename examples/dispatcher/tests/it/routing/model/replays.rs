@@ -177,22 +177,43 @@ impl Model {
     }
 
     /// Puts each hook that a replay has just queued behind the earlier ones, at an ordered sink.
-    /// Hooks with several deliveries, which may have split or merged, are not checked.
     fn keep_original_order(&mut self, hooks: &[HookId]) {
         let mut queues = BTreeMap::<_, BTreeSet<HookId>>::new();
         for id in hooks {
-            let hook = &self.hooks[id];
-            if let [only] = &hook.deliveries[..]
-                && only.state == State::Pending
-                && self.is_ordered(&only.place.name)
-            {
-                let queue = queues
-                    .entry((hook.tenant, hook.source, only.place.name.clone()))
-                    .or_default();
-                self.hooks.get_mut(id).unwrap().deliveries[0].behind = Some(queue.clone());
-                queue.insert(*id);
+            let mut hook = self.hooks[id].clone();
+            let (tenant, source) = (hook.tenant, hook.source);
+            for delivery in hook.pending_mut() {
+                let sink = delivery.place.name.clone();
+                if self.is_ordered(&sink) {
+                    let queue = queues.entry((tenant, source, sink)).or_default();
+                    delivery.behind = Some(queue.clone());
+                    queue.insert(*id);
+                }
             }
+            self.hooks.insert(*id, hook);
         }
+    }
+
+    /// Whether the replay has yet to repeat an earlier hook of the tenant at one of these ordered sinks.
+    fn follows_another(
+        &self,
+        id: ReplayId,
+        hook: HookId,
+        action: &Action,
+        choices: &mut Choices,
+    ) -> bool {
+        let is_common = |sink: &Sink| {
+            self.is_ordered(&sink.name) && action.sinks().iter().any(|it| it.name == sink.name)
+        };
+        let mut earlier = self.entries(id).into_iter().filter(|it| {
+            it.hook < hook
+                && it.delivery.is_some()
+                && self.hooks[&it.hook].tenant == self.hooks[&hook].tenant
+        });
+        earlier.any(|entry| {
+            let action = self.action(id, entry, choices);
+            action.is_some_and(|it| it.sinks().iter().any(is_common))
+        })
     }
 
     /// Any of the replays may be the first to take the hook.
@@ -258,6 +279,10 @@ impl Model {
                 self.send(hook, &ready);
                 continue;
             }
+            let action = action.filter(|it| {
+                response.queued_before_cancel.is_some()
+                    || !self.follows_another(id, hook, it, choices)
+            });
             let Some(action) = action.filter(|it| self.is_queued(hook, it, response, choices))
             else {
                 continue;
