@@ -289,7 +289,9 @@ impl Watch {
         let is_allowed =
             context.unix_ms - last.at >= interval || group.worst.kind < last.subject.kind;
 
-        let timers = self.announced.get(&last.id).filter(|_| is_allowed);
+        // An incident that is about to end does not spread. If anything remains, it opens its own.
+        let timers = self.announced.get(&last.id);
+        let timers = timers.filter(|it| is_allowed && it.absent_since.is_none());
         let mut affected = group.affected.iter();
         timers.is_some_and(|it| affected.any(|name| it.changes.has_lasted(name, now, after)))
     }

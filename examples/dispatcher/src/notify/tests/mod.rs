@@ -97,6 +97,22 @@ fn a_tenant_that_always_fails_hides_neither_an_outage_nor_its_end() {
 }
 
 #[test]
+fn the_last_tenant_to_recover_does_not_replace_the_outage_of_its_sink() {
+    let resolved = (Resolved, SinkDown);
+    let own = [(Opened, TenantsFailing), (Resolved, TenantsFailing)];
+    for (seconds, expected) in [(30, &[resolved][..]), (100, &[resolved, own[0], own[1]])] {
+        let mut world = World::new(1);
+        world.after(&[of_tenants(0..2, true, SinkDown, Critical)]);
+        // The sink recovers just before the third tenant would be reported.
+        world.problems = vec![of_tenants(0..3, true, SinkDown, Critical)];
+        world.run(250);
+        world.problems = vec![of_tenants(2..3, true, TenantsFailing, Critical)];
+        world.run(seconds);
+        assert_eq!(world.after(&[]), expected);
+    }
+}
+
+#[test]
 fn pausing_a_sink_that_is_down_does_not_resolve_it() {
     let mut world = World::new(1);
     world.show(&[(SinkDown, Critical)], 100);

@@ -20,7 +20,7 @@ use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres, store_url};
 use crate::support::{Workplace, client, complete, has, postgres, signal};
 use crate::test_size::sized;
-use crate::wait::until;
+use crate::wait::{eventually, until};
 
 /// Posts one hook for each tenant. The sink is paused meanwhile, so that its outage does not spread.
 async fn post_hooks(nodes: &[Service]) {
@@ -74,9 +74,14 @@ impl Endpoints {
     }
 
     async fn expect(&self, count: usize, event_type: &str, kind: &str) -> Vec<Value> {
-        let goal = format!("{count} {event_type} of {kind}");
-        until(&goal, async || self.find(event_type, kind).len() >= count).await;
-        self.find(event_type, kind)
+        eventually(async || {
+            let found = self.find(event_type, kind);
+            (found.len() >= count).then_some(found).ok_or_else(|| {
+                let received = json!(*self.received.lock().unwrap());
+                format!("{count} {event_type} of {kind}, among {received}")
+            })
+        })
+        .await
     }
 }
 
