@@ -1,7 +1,7 @@
 //! Decides by its effect whether a lane or a sink is down, whatever the class of its errors.
 //!
 //! It is down while it has failed for three minutes without a success, and at least two of its hooks
-//! are pending or were dead-lettered in that time. One hook may fail for a reason of its own. The
+//! are pending or were recently dead-lettered. One hook may fail for a reason of its own. The
 //! histories come from the store, so all nodes agree, and a restart changes nothing.
 
 use std::collections::BTreeMap;
@@ -22,18 +22,28 @@ pub(super) fn tenants(
     let successes = lanes.values().map(|lane| lane.delivered_at);
     let delivered_at = successes.fold(delivered_at, i64::max);
     let hooks = |lane: &History| lane.pending + lane.recent_dead_letters;
-    let starts = lanes
+    // A sink's backlog can expire with only one hook in each lane.
+    let has_backlog = |lane: &History| hooks(lane) > 0 || has_expired_hook(lane, delivered_at);
+    let start = |lane: &History| failing_since(lane, delivered_at, now);
+    let lasting = lanes
         .values()
-        .filter_map(|lane| failing_since(lane, delivered_at, now));
-    let of_sink = starts
+        .filter(|lane| has_backlog(lane) && start(lane).is_some());
+    let count = lanes
+        .values()
+        .map(hooks)
+        .sum::<i64>()
+        .max(lasting.count() as i64);
+    let of_sink = lanes
+        .values()
+        .filter_map(start)
         .min()
-        .filter(|_| lanes.values().map(hooks).sum::<i64>() >= MIN_HOOKS);
+        .filter(|_| count >= MIN_HOOKS);
 
     let down = lanes.iter().filter_map(|(tenant, lane)| {
         let error = lane.error.clone()?;
         let own = failing_since(lane, lane.delivered_at, now).filter(|_| hooks(lane) >= MIN_HOOKS);
         let own = own.or(dead_lettering_since(lane));
-        let since = own.or(of_sink.filter(|_| hooks(lane) > 0 && error.at > delivered_at))?;
+        let since = own.or(of_sink.filter(|_| has_backlog(lane) && error.at > delivered_at))?;
         Some((Arc::clone(tenant), LastError { since, ..error }))
     });
     down.collect()
@@ -52,6 +62,12 @@ fn failing_since(lane: &History, delivered_at: i64, now: i64) -> Option<i64> {
 
     let since = of_retry.into_iter().chain(of_dead_letter).min();
     since.filter(|since| now - since >= DOWN_AFTER_MS)
+}
+
+/// Whether the lane's earlier dead letters had failed for long enough after this success.
+fn has_expired_hook(lane: &History, delivered_at: i64) -> bool {
+    let times = lane.dead_letter_tried_at.zip(lane.earlier_dead_letter_at);
+    times.is_some_and(|(first, last)| last - first.max(delivered_at) >= DOWN_AFTER_MS)
 }
 
 /// Since when the lane has produced dead letters, if its failures span long enough. A quiet tenant
@@ -128,6 +144,20 @@ mod tests {
             ..quiet
         };
         assert_eq!(count_down(&[&repaired], 0, NOW + 300_000), 0);
+
+        let expired = History {
+            retrying_since: None,
+            pending: 0,
+            dead_letter_tried_at: Some(NOW - 240_000),
+            earlier_dead_letter_at: Some(NOW - 1_000),
+            ..failing()
+        };
+        let recent = History {
+            retrying_since: Some(NOW + 299_000),
+            ..single
+        };
+        assert_eq!(count_down(&[&expired, &expired], 0, NOW + 300_000), 2);
+        assert_eq!(count_down(&[&expired, &recent], 0, NOW + 300_000), 0);
 
         let untried = History {
             retrying_since: None,

@@ -110,7 +110,8 @@ impl NodeReports {
         // A destination that throttles but delivers is not down, whichever tenants get its capacity.
         let now = retries.read_at;
         let is_delivering = !self.is_template && now - sink.delivered_at < DOWN_AFTER_MS;
-        let mut down = down::tenants(&lanes, sink.delivered_at, now);
+        let stored = retries.delivered_at.get(&sink.name).copied().unwrap_or(0);
+        let mut down = down::tenants(&lanes, sink.delivered_at.max(stored), now);
         down.retain(|_, error| !(is_delivering && error.is_throttle()));
         down
     }

@@ -117,6 +117,8 @@ pub(crate) struct History {
     /// The time of the first such dead letter, or its first attempt if the lane has several and no
     /// success since.
     pub(crate) first_dead_letter_at: Option<i64>,
+    /// The first attempt of any such dead letter.
+    pub(crate) dead_letter_tried_at: Option<i64>,
     /// The number of its later dead letters.
     pub(crate) recent_dead_letters: i64,
     /// The number of its pending deliveries, counted up to two.
@@ -133,6 +135,8 @@ pub(crate) struct Retries {
     pub(crate) sinks: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Retry>>,
     /// Likewise.
     pub(crate) histories: BTreeMap<Arc<str>, BTreeMap<Arc<str>, History>>,
+    /// The last stored success of any tenant, at each sink whose histories have earlier dead letters.
+    pub(crate) delivered_at: BTreeMap<Arc<str>, i64>,
     /// The sinks with more retries than were examined.
     pub(crate) partial: BTreeSet<Arc<str>>,
 }
@@ -143,6 +147,7 @@ impl Retries {
             read_at,
             sinks: BTreeMap::new(),
             histories: BTreeMap::new(),
+            delivered_at: BTreeMap::new(),
             partial: BTreeSet::new(),
         }
     }

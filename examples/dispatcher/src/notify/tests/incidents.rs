@@ -204,6 +204,26 @@ async fn a_sink_whose_backlog_expires_stays_down_until_a_success_a_deletion_or_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shared_sink_stays_down_when_the_only_hook_of_each_tenant_expires() {
+    let mut all = Customers::start("critical", 280).await;
+    for tenant in ["acme", "globex"] {
+        all.add_at(tenant, json!("main")).await;
+        all.fail(tenant, Fault::InternalError, 1).await;
+    }
+    let id = only(&all.run(600).await, "is down: main");
+
+    let mut all = all.restart().await;
+    assert_eq!(all.run(90).await, NOTHING);
+
+    all.add_at("initech", json!("main")).await;
+    all.node.accept("shop", "initech").await;
+    assert_eq!(only(&all.run(90).await, "Resolved"), id);
+
+    let mut all = all.restart().await;
+    assert_eq!(all.run(90).await, NOTHING);
+}
+
+#[tokio::test(start_paused = true)]
 async fn hooks_that_are_too_large_are_no_outage() {
     let mut all = Customers::start("critical", DAY).await;
     all.add("acme").await;

@@ -135,7 +135,8 @@ async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     store.restart(|_| {}).await;
     store.expect_counts(4, 4, 3).await;
 
-    let lanes = &store.retries(100).await.unwrap().histories["main"];
+    let retries = store.retries(100).await.unwrap();
+    let lanes = &retries.histories["main"];
     let (acme, globex) = (&lanes["acme"], &lanes["globex"]);
     assert_eq!([acme.pending, acme.recent_dead_letters], [1, 2]);
     assert!(acme.earlier_dead_letter_at.is_some());
@@ -144,4 +145,5 @@ async fn the_history_of_a_lane_outlasts_its_node(mut store: Fixture) {
     assert_eq!([globex.pending, globex.recent_dead_letters], [2, 0]);
     assert_eq!(globex.retrying_since, Some(1));
     assert!(globex.delivered_at > 0);
+    assert_eq!(retries.delivered_at["main"], globex.delivered_at);
 }

@@ -201,11 +201,15 @@ async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize
         history.retrying_since = history.retrying_since.into_iter().chain(tried_at).min();
         history.recent_dead_letters += row.get::<i64>("dead")?;
     }
+
+    let mut sinks = BTreeSet::<SinkId>::new();
     for row in db.read(earlier).await?.iter().filter(is_current) {
+        sinks.insert(row.get("sink")?);
         let history = add_history(db, retries, row)?;
         // The retries of a single hook may have failed for a reason of its own.
         let is_backlog = history.recent_dead_letters + row.get::<i64>("dead")? > 1;
         let tried_at = row.get::<Option<i64>>("first_tried_at")?;
+        history.dead_letter_tried_at = tried_at;
         let dead_at: Option<i64> = row.get("first_dead_at")?;
         // With concurrent requests, the first failure can precede the last success.
         let tried_at = tried_at.filter(|_| is_backlog && dead_at > Some(history.delivered_at));
@@ -214,6 +218,22 @@ async fn add_dead_letters(db: &impl Storage, retries: &mut Retries, limit: usize
 
         let at = &mut history.earlier_dead_letter_at;
         *at = (*at).max(row.get("first_at")?);
+    }
+    add_successes(db, retries, &Vec::from_iter(sinks)).await
+}
+
+/// A node that has just started knows of no success of the tenants that have not failed.
+async fn add_successes(db: &impl Storage, retries: &mut Retries, sinks: &[SinkId]) -> Result<()> {
+    let sql = format!(
+        "WITH names(name) AS (VALUES {{rows}})
+         SELECT name, (SELECT max(at) FROM last_hooks WHERE source = '{DELIVERY_PREFIX}' || name) AS at FROM names"
+    );
+    for statement in with_rows(&sql, sinks, |sink| values![sink]) {
+        for row in db.read(statement).await? {
+            let name = db.sinks().label(&row.get("name")?);
+            let at = row.get::<Option<i64>>("at")?;
+            retries.delivered_at.extend(at.map(|at| (name, at)));
+        }
     }
     Ok(())
 }
