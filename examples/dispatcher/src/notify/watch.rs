@@ -130,8 +130,25 @@ struct Timers {
 /// The problems of one topic.
 struct Group<'a> {
     worst: &'a Problem,
-    /// By the problems that reach the level of the rules.
+    /// Those that reach the level of the rules.
+    members: Vec<&'a Problem>,
+    /// By the members.
     affected: BTreeSet<Affected>,
+}
+
+impl Group<'_> {
+    /// The worst problem. An outage also lists the sinks and tenants of the others, as far as they
+    /// fit, because each of them can keep it open.
+    fn subject(&self) -> Problem {
+        let mut subject = self.worst.clone();
+        subject.truncate(MAX_STORED_NAMES);
+        for &member in self.members.iter().filter(|it| it.is_of_delivery()) {
+            let mut member = member.clone();
+            member.truncate(MAX_STORED_NAMES - subject.sinks.len().max(subject.tenants.len()));
+            subject.include(&member);
+        }
+        subject
+    }
 }
 
 impl Watch {
@@ -173,9 +190,11 @@ impl Watch {
         for problem in &problems {
             let group = groups.entry(problem.topic()).or_insert_with(|| Group {
                 worst: problem,
+                members: Vec::new(),
                 affected: BTreeSet::new(),
             });
             if problem.level >= context.rules.level {
+                group.members.push(problem);
                 let room = MAX_AFFECTED - group.affected.len();
                 group
                     .affected
@@ -325,11 +344,10 @@ impl Watch {
             None => ("Also", affected_by(problem)),
         };
         let others = BTreeSet::from_iter(group.affected.difference(&known).map(|it| &it.name));
-        let mut subject = problem.clone();
+        let mut subject = group.subject();
         if !others.is_empty() {
             subject.summary += &format!(" {label} affected: {}.", names(&others, others.len()));
         }
-        subject.truncate(MAX_STORED_NAMES);
 
         // Those that are paused still belong to it.
         let mut reported = last.and_then(|it| it.reported.clone()).unwrap_or_default();

@@ -335,6 +335,20 @@ fn a_hundred_tenants_that_fail_one_by_one_are_reported_every_five_minutes() {
 }
 
 #[test]
+fn a_message_lists_the_tenants_of_milder_failures_as_far_as_they_fit() {
+    for (others, listed) in [(2, 3), (150, 100)] {
+        let mut world = World::new(1);
+        world.problems = vec![
+            of_tenants(999..1_000, false, SinkDown, Critical),
+            of_tenants(0..others, false, SinkFailing, Warning),
+        ];
+        world.run(100);
+        let tenants = &world.received[0].notice.subject.tenants;
+        assert_eq!((tenants.len(), tenants.contains("999")), (listed, true));
+    }
+}
+
+#[test]
 fn many_warnings_hide_no_critical_problem() {
     for (mild, severe) in [(BlockedKeys, SinkDown), (Quarantine, Quarantine)] {
         let mut world = World::new(1);

@@ -34,7 +34,8 @@ impl Site {
 
         let file = NamedTempFile::new().unwrap();
         std::fs::write(&file, config).unwrap();
-        let services = HostServices::new().with_clock(Arc::new(PausedClock(Instant::now())));
+        let clock = Arc::new(PausedClock(Instant::now()));
+        let services = HostServices::new().with_clock(clock).with_seed(1);
         let settings = Settings {
             location: Location::Memory,
             ..Settings::default()
