@@ -1,6 +1,6 @@
 //! The guide's batch loop, in a child process that gets a real signal.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::process::{Child, Command, Stdio};
 
 use sink_sqs::{HostServices, QueueOptions};
@@ -22,7 +22,7 @@ const ORDERS: usize = 5;
 #[tokio::test]
 async fn it_survives_errors_and_finishes_its_batch_after_sigterm() {
     if let Ok(url) = std::env::var(QUEUE_VARIABLE) {
-        return load_with_one_failed_insert(&url).await;
+        return load_only_orders(&url).await;
     }
 
     // `receive` does not retry this error, so the loop must.
@@ -59,17 +59,45 @@ async fn it_survives_errors_and_finishes_its_batch_after_sigterm() {
     assert!(sqs.stored().iter().all(|it| it.body == "first"));
 }
 
-async fn load_with_one_failed_insert(url: &str) {
+#[tokio::test]
+async fn a_bad_message_delays_only_the_rest_of_its_fifo_group() {
+    for (is_fifo, left) in [(false, &["bad"][..]), (true, &["bad", "2"])] {
+        let sqs = match is_fifo {
+            true => Consuming::fifo().await,
+            false => Consuming::standard().await,
+        };
+        for (group, body) in [("a", "1"), ("a", "bad"), ("a", "2"), ("b", "3")] {
+            match is_fifo {
+                true => sqs.send_to_group(group, body).await,
+                false => sqs.send(body).await,
+            }
+        }
+        let queue = SqsQueue::new(options(&sqs.url), &HostServices::new()).unwrap();
+        let inserted = RefCell::new(Vec::new());
+        let insert = async |messages: &[Received]| {
+            let rows: Result<Vec<u32>, _> = messages.iter().map(Received::json).collect();
+            inserted.borrow_mut().extend(rows?);
+            Ok(())
+        };
+
+        load_batch(&queue, insert).await.unwrap_err();
+
+        let stored = sqs.stored();
+        assert_eq!(Vec::from_iter(stored.iter().map(|it| &*it.body)), left);
+        assert_eq!(inserted.borrow().len(), 4 - left.len());
+    }
+}
+
+async fn load_only_orders(url: &str) {
     let options = QueueOptions {
         visibility_ms: Some(3_600_000),
         ..options(url)
     };
     let queue = SqsQueue::new(options, &HostServices::new()).unwrap();
-    let (has_failed, inserted) = (Cell::new(false), Cell::new(0));
+    let inserted = Cell::new(0);
     let insert = async |messages: &[Received]| {
-        anyhow::ensure!(has_failed.replace(true), "the database is down");
-        let orders = messages.iter().filter(|it| it.body().starts_with(b"order"));
-        inserted.set(inserted.get() + orders.count());
+        anyhow::ensure!(messages.iter().all(|it| it.body().starts_with(b"order")));
+        inserted.set(inserted.get() + messages.len());
         Ok(())
     };
 

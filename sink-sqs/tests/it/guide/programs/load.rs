@@ -1,5 +1,5 @@
-use sink_sqs::{Received, SqsQueue};
-use std::{pin::pin, time::Duration};
+use sink_sqs::{Received, Settlement, SqsQueue};
+use std::{collections::HashSet, pin::pin, slice, time::Duration};
 use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,10 +24,22 @@ async fn load_batch(queue: &SqsQueue, insert: impl AsyncFn(&[Received]) -> anyho
         return Ok(());
     }
 
-    let inserted = insert(batch.messages()).await;
-    match inserted {
-        Ok(()) => batch.ack().await?,
-        Err(_) => batch.retry_after(Duration::from_secs(30)).await?,
-    }
-    inserted
+    let (mut stored, mut failed_groups) = (HashSet::new(), HashSet::new());
+    let inserted = tokio::time::timeout(Duration::from_secs(20), async {
+        let all = insert(batch.messages()).await;
+        // After a failure, insert singly, so that a bad message delays only its group.
+        for message in batch.messages() {
+            let is_next = message.group().is_none_or(|it| !failed_groups.contains(it));
+            if all.is_ok() || (is_next && insert(slice::from_ref(message)).await.is_ok()) {
+                stored.insert(message.id().to_owned());
+            } else {
+                failed_groups.extend(message.group());
+            }
+        }
+        all
+    }).await;
+
+    let retry = Settlement::RetryAfter(Duration::from_secs(30));
+    batch.settle(|it| if stored.contains(it.id()) { Settlement::Ack } else { retry }).await?;
+    inserted?
 }
