@@ -319,6 +319,8 @@ async fn five_percent_of_scattered_bad_messages_do_not_open_the_breaker() {
     let mut opened = Measurements::default();
     for case in cases() {
         let mut bad = case.random().choose_multiple(0..MESSAGES, 50);
+        // If no success follows them, the slow failures at the end of the queue do form a row.
+        bad.retain(|it| *it != MESSAGES - 1);
         bad.sort_unstable();
         let expected = bad.clone();
         let outcome = case.run(&BACKLOG, move |it| bad.contains(&it)).await;
