@@ -16,7 +16,9 @@ PROGRAMS=$(target_dir)/programs/debug
 TEST_PROGRAMS=$(target_dir)/test-programs.json
 dispatcher=$PROGRAMS/dispatcher
 baselines=$(target_dir)/baseline/debug
-declare -A old_commits=(["0.1.3"]=6be5f35e ["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a)
+declare -A old_commits=(
+    ["0.1.4"]=d529f1ca ["0.1.3"]=6be5f35e ["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a
+)
 
 ## Builds
 
@@ -347,11 +349,11 @@ stage_archive() {
 }
 
 stage_older_release() {
-    step "0.1.3"
-    upgrades "$baselines/dispatcher-${old_commits["0.1.3"]}" | scenarios
-
-    step "0.1.2"
-    upgrades "$baselines/dispatcher-${old_commits["0.1.2"]}" | scenarios
+    local release
+    for release in 0.1.4 0.1.3 0.1.2; do
+        step "$release"
+        upgrades "$baselines/dispatcher-${old_commits[$release]}" | scenarios
+    done
 
     step "0.1.1, whose nodes keep running during the migration"
     upgrades "$baselines/dispatcher-${old_commits["0.1.1"]}" | scenarios
