@@ -8,6 +8,8 @@
 #   KAFKA_SASL_BROKERS    the SASL_SSL listener, which uses SCRAM-SHA-512
 #   KAFKA_SASL_USERNAME, KAFKA_SASL_PASSWORD, KAFKA_CERT (the broker's certificate)
 #
+# The users `reader` and `writer` have the same password, and no permissions until a test grants some.
+#
 # Automatic topic creation stays on, Kafka's default, so that tests notice a client that triggers it.
 set -euo pipefail
 # shellcheck source=scripts/lib/jvm.sh
@@ -40,10 +42,20 @@ group.initial.rebalance.delay.ms=0
 # A busy machine must not fence the only broker.
 broker.session.timeout.ms=120000
 log.cleaner.dedupe.buffer.size=2097152
+log.cleaner.backoff.ms=500
+log.initial.task.delay.ms=0
+log.retention.check.interval.ms=1000
+transaction.state.log.replication.factor=1
+transaction.state.log.min.isr=1
+transaction.state.log.num.partitions=1
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS;User:$username
 PROPERTIES
 
 java "${jvm_options[@]}" --class-path "$classpath" kafka.tools.StorageTool format \
     --config "$folder/server.properties" --cluster-id dispatcher-test-broker \
+    --add-scram "SCRAM-SHA-512=[name=reader,password=$password]" \
+    --add-scram "SCRAM-SHA-512=[name=writer,password=$password]" \
     --add-scram "SCRAM-SHA-512=[name=$username,password=$password]" >"$folder/log" 2>&1 ||
     { cat "$folder/log" >&2; exit 1; }
 start_java_server 'Kafka Server started' -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \

@@ -99,7 +99,7 @@ impl<H: Handler> Deliveries<H> {
             rate: settings.rate_limit.map(|it| TokenBucket::new(it, now)),
             breaker: Breaker::new(settings.breaker_limit),
             streaks: Streaks::default(),
-            groups: Groups::new(broker.locks_groups),
+            groups: Groups::new(broker),
             batches: Batches::default(),
             failed_groups: FailedGroups::default(),
             ready: VecDeque::new(),

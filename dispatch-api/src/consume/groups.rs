@@ -11,6 +11,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use super::broker::Broker;
 use crate::contract::source::delivery::{Delivery, Received};
 
 /// A delivery that waits behind an earlier delivery of its group.
@@ -34,6 +35,9 @@ struct Busy {
 pub(super) struct Groups {
     /// Whether the broker withholds a group's messages while one of its deliveries is in flight.
     are_locked: bool,
+    /// Whether a redelivered message is followed by the later ones again. A source that retries
+    /// with copies redelivers single messages.
+    is_rewound: bool,
     busy: HashMap<String, Busy>,
     returning: HashMap<String, Returning>,
 }
@@ -60,9 +64,10 @@ pub(super) enum Admitted {
 }
 
 impl Groups {
-    pub(super) fn new(are_locked: bool) -> Self {
+    pub(super) fn new(broker: Broker) -> Self {
         Self {
-            are_locked,
+            are_locked: broker.locks_groups,
+            is_rewound: !broker.retries_as_copies,
             busy: HashMap::new(),
             returning: HashMap::new(),
         }
@@ -82,7 +87,7 @@ impl Groups {
         }
 
         if let Some(returning) = self.returning.get_mut(group) {
-            let is_first = delivery.received().id() == returning.first.id();
+            let is_first = self.is_rewound && delivery.received().id() == returning.first.id();
             if receive <= returning.until && (!is_first || returning.pending_releases > 0) {
                 returning.pending_releases += 1;
                 return Admitted::MustBeReleased(delivery);
@@ -102,8 +107,8 @@ impl Groups {
     ///
     /// A waiting delivery is not released if it already belongs to the redelivered sequence. If the
     /// broker locks groups, that sequence consists of the deliveries from a later receive than the
-    /// current delivery's. Otherwise, the sequence begins at the waiting delivery that has the id
-    /// of `first`.
+    /// current delivery's. If it rewinds, the sequence begins at the waiting delivery that has the
+    /// id of `first`.
     pub(super) fn restart(
         &mut self,
         group: &str,
@@ -116,7 +121,7 @@ impl Groups {
 
         let redelivery_start = waiting.iter().position(|waiting| match self.are_locked {
             true => waiting.receive > *receive,
-            false => waiting.delivery.received().id() == first.id(),
+            false => self.is_rewound && waiting.delivery.received().id() == first.id(),
         });
         let behind = waiting.drain(..redelivery_start.unwrap_or(waiting.len()));
         let behind: Vec<_> = behind.map(|waiting| waiting.delivery).collect();

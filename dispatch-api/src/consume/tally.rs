@@ -65,9 +65,11 @@ fn redelivery_delay(done: &Done, now: Instant) -> Duration {
         _ if done.is_dead_letter() => Duration::ZERO,
         (true, Settlement::RetryAfter(delay)) => delay.saturating_add(ROUNDING),
         (true, _) => Duration::ZERO,
-        (false, _) => {
-            let until = done.received.lease().until();
-            until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
-        }
+        (false, settlement) => match (done.received.lease().until(), settlement) {
+            (Some(until), _) => until.saturating_duration_since(now),
+            // No lease expires, so the source itself redelivers the message.
+            (None, Settlement::RetryAfter(delay)) => delay,
+            (None, _) => Duration::ZERO,
+        },
     }
 }

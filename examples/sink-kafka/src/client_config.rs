@@ -86,7 +86,7 @@ const SHARED_WITH_COPIES: &[&str] = &[
     "ssl_",
 ];
 
-/// Where a group without committed offsets starts.
+/// Where a group starts in a partition for which it has no committed offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "KafkaStart")]
@@ -165,17 +165,30 @@ impl TopicClient {
     /// Returns the configuration of a source's producer of retries or dead letters. Only the topic
     /// limits the size of its records.
     pub(crate) fn copy_producer(&self) -> ClientConfig {
-        let mut connection_only = self.clone();
-        connection_only.properties.retain(|name, _| {
-            SHARED_WITH_COPIES
-                .iter()
-                .any(|start| name.starts_with(start))
-        });
-        connection_only.producer(MAX_MESSAGE_BYTES)
+        self.connection_only().producer(MAX_MESSAGE_BYTES)
+    }
+
+    /// Returns the configuration of a client that neither produces nor consumes.
+    pub(crate) fn connection(&self) -> ClientConfig {
+        let mut client = ClientConfig::new();
+        for (name, value) in &self.connection_only().properties {
+            client.set(name, value.as_str());
+        }
+        client
+            .set("client.id", "sink-kafka")
+            .set("bootstrap.servers", self.brokers.join(","));
+        client
+    }
+
+    fn connection_only(&self) -> Self {
+        let mut client = self.clone();
+        let is_shared = |name: &str| SHARED_WITH_COPIES.iter().any(|it| name.starts_with(it));
+        client.properties.retain(|name, _| is_shared(name));
+        client
     }
 
     /// Returns the configuration of a consumer group member.
-    pub(crate) fn consumer(&self, group: &str, start: Start) -> ClientConfig {
+    pub(crate) fn consumer(&self, group: &str) -> ClientConfig {
         let mut client = ClientConfig::new();
         // Limit the prefetch queue, and revoke only the partitions that move when a member joins or
         // leaves. User properties can override both.
@@ -191,14 +204,12 @@ impl TopicClient {
             client.set(name, value.as_str());
         }
 
-        let start = match start {
-            Start::Earliest => "earliest",
-            Start::Latest => "latest",
-        };
+        // The reset also applies when retention has passed the committed offset, where `latest`
+        // would skip the retained records.
         client
             .set("bootstrap.servers", self.brokers.join(","))
             .set("group.id", group)
-            .set("auto.offset.reset", start)
+            .set("auto.offset.reset", "earliest")
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
             .set("enable.partition.eof", "false")

@@ -14,14 +14,18 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => (
             Permanent,
             "MessageTooLarge",
-            "the record exceeds the topic's max.message.bytes: raise that limit, or lower \
-             inline_max_bytes to send large bodies through the claim check",
+            "the record exceeds the topic's max.message.bytes: raise that limit; a sink can also \
+             lower inline_max_bytes to send large bodies through the claim check",
         ),
-        Code::InvalidRecord => (Permanent, "InvalidRecord", "the broker rejected the record"),
+        Code::InvalidRecord => (
+            Permanent,
+            "InvalidRecord",
+            "the broker rejected the record, as a compacted topic does if the key is missing",
+        ),
         Code::InvalidTimestamp => (
             Permanent,
             "InvalidTimestamp",
-            "the broker rejected the record's timestamp, which is the time the hook was received",
+            "the broker rejected the record's timestamp: check this machine's clock",
         ),
         Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition => (
             Config,

@@ -86,6 +86,10 @@
 //! offset once all earlier records of the partition are settled. After a crash or a rebalance, the
 //! records beyond the committed offset are redelivered.
 //!
+//! With `start = "latest"`, a partition without a committed offset starts where it ended when the
+//! source opened. That position is committed when the partition is assigned, so a restart skips
+//! nothing. A partition that is added later starts at its beginning.
+//!
 //! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
 //! any Tokio runtime.
 //!
@@ -101,22 +105,32 @@
 //! ### Retries and dead letters
 //!
 //! A retry publishes a copy of the record, and then acknowledges the original. A failure between
-//! these steps leaves both records. The copy is a new record with its own `Received::id`. If the
-//! copy cannot be published, or if a record is left unsettled, the record is redelivered after a
-//! second.
+//! these steps leaves both records. The copy is a new record with its own `Received::id`. A record
+//! that is left unsettled is redelivered after a second, which does not count as an attempt.
 //!
-//! The `out_retry` sink must write to the consumed topic, or to a topic that another source
-//! consumes. A `KafkaSource` in another group skips the copies, but other Kafka clients see them as
-//! duplicates. The worker uses no such sink: it copies the record exactly, so it can retry any
-//! payload. Set the property `compression.type` to compress its copies and dead letters.
+//! The `out_retry` sink must write to the consumed topic, or to a topic that another source **in the
+//! same group** consumes. A `KafkaSource` in another group skips the copies, so renaming a group
+//! abandons its pending retries. Other Kafka clients see the copies as duplicates.
 //!
-//! A delayed copy keeps its partition's offset from advancing. Once 1,000 records are waiting, the
-//! member receives no more, so use a separate topic for long delays.
+//! The worker uses no such sink: it copies the record exactly, into the same partition, so it can
+//! retry any payload. The property `compression.type` applies to its copies and dead letters. Without
+//! it, only a record that does not fit otherwise is compressed, with lz4.
+//!
+//! If a copy cannot be stored, the settlement returns the error, and the record is *retried in place*:
+//! it waits in memory for its delay, at least one second, and the attempt counts. Later records
+//! proceed, also those of its key. If the copy would go to the consumed topic, and that topic is
+//! compacted when the source opens, every retry is made in place and succeeds.
+//!
+//! A record that waits, in place or as a delayed copy, keeps its partition's offset from advancing.
+//! A restart or a rebalance therefore repeats the later records, and forgets the attempts that were
+//! made in place. Retention or compaction can remove the record meanwhile. Once 1,000 records are
+//! waiting, the member receives no more, so use a separate topic for long delays.
 //!
 //! After `max_attempts` deliveries, the source copies the record to the topic `dead_letter` and
-//! acknowledges it. A redelivery after a crash does not count as an attempt. Dropping a record
-//! before its last attempt discards it without a copy; `Received::is_last_attempt` identifies that
-//! attempt.
+//! acknowledges it. If that copy fails, the source logs the cause and repeats the copy. Until then,
+//! the record waits without running again. A redelivery after a crash does not count as an attempt.
+//! Dropping a record before its last attempt discards it without a copy; `Received::is_last_attempt`
+//! identifies that attempt.
 //!
 //! ### Source errors
 //!
@@ -129,6 +143,7 @@
 //! | `NotRepeatable` | permanent | The record is not a webhook message, so a sink cannot copy it. Acknowledge it or drop it. |
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
+//! | `DeadLettersPending` | transient | Receiving has stopped, because too many dead letters cannot be stored. The log names the cause. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
 //! | `PollExceeded` | transient | The consumer stalled, and is rejoining the group. |
@@ -156,7 +171,8 @@
 //! - A record can still be sent shortly after its delivery has timed out.
 //! - If a batch exceeds the topic's `max.message.bytes`, the sink logs a warning and resends the
 //!   records one by one, which can reorder them. To prevent this, lower the property `batch.size`
-//!   (default 250000). A batch with an invalid record or timestamp is resent in the same way.
+//!   (default 250000). A batch with an invalid record or timestamp is resent in the same way. A resent
+//!   record has the time of sending.
 //! - Brokers older than 0.11 may create a missing topic.
 //! - An unresponsive connection is closed after `socket.timeout.ms` (60 seconds). Until then, a
 //!   source receives nothing through it.
@@ -170,8 +186,10 @@ mod errors;
 mod options;
 mod producer;
 mod properties;
+mod retention;
 mod sink;
 mod source;
+mod writer;
 
 use dispatch_api::consume::SourcePlugin;
 use dispatch_api::plugin::SinkPlugin;

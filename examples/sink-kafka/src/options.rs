@@ -223,6 +223,11 @@ mod tests {
                 "canary",
                 "reserved by the plugin: set timeout_ms",
             ),
+            (
+                "delivery.report.only.error",
+                "True",
+                "reserved by the plugin",
+            ),
             ("linger.ms", "canary", "invalid value"),
             ("no.such", "canary", "unknown librdkafka property"),
             // librdkafka words an unsupported property and an unsupported value differently.

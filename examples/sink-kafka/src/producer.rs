@@ -197,10 +197,12 @@ impl Producers {
         let mut lookup = self.lock(deadline).await?;
         // A fatal producer error need not be caused by this record, so the record gets a second
         // attempt with a new producer.
-        for _ in 0..2 {
+        for attempt in 0..2 {
             let producer = self.ready(&mut lookup, requested_at, deadline).await?;
             match producer.send(&self.topic, record) {
                 Ok(delivery) => return Ok(Queued { producer, delivery }),
+                // The partition of a retry's copy was added after the last lookup.
+                Err(Code::UnknownPartition) if attempt == 0 => producer.require_lookup(),
                 Err(code) => {
                     let fatal = producer.fatal();
                     let code = fatal.unwrap_or(code);
@@ -296,25 +298,25 @@ pub struct Record {
     /// The total size of the key, headers and payload, in bytes.
     pub(crate) size: usize,
     key: Option<Bytes>,
-    payload: Bytes,
+    /// `None` is a tombstone.
+    payload: Option<Bytes>,
     headers: OwnedHeaders,
-    timestamp: Option<i64>,
+    /// In Unix milliseconds. With `None`, librdkafka uses the current time.
+    pub(crate) timestamp: Option<i64>,
+    /// With `None`, the key selects the partition.
+    pub(crate) partition: Option<i32>,
 }
 
 impl Record {
-    /// Creates a record. `timestamp` is in Unix milliseconds; with `None`, librdkafka uses the
-    /// current time.
     pub(crate) fn new<'a>(
         key: Option<Bytes>,
-        payload: Bytes,
-        headers: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-        timestamp: Option<i64>,
+        payload: Option<Bytes>,
+        headers: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
     ) -> Self {
-        let mut size = key.as_ref().map_or(0, Bytes::len) + payload.len();
+        let mut size = key.iter().chain(&payload).map(Bytes::len).sum();
         let mut all = OwnedHeaders::new();
         for (key, value) in headers {
-            size += key.len() + value.len();
-            let value = Some(value);
+            size += key.len() + value.map_or(0, <[u8]>::len);
             all = all.insert(Header { key, value });
         }
         Self {
@@ -322,7 +324,8 @@ impl Record {
             key,
             payload,
             headers: all,
-            timestamp,
+            timestamp: None,
+            partition: None,
         }
     }
 }
@@ -368,8 +371,8 @@ impl Producer {
     fn send(&self, topic: &str, record: &Record) -> Result<DeliveryFuture, Code> {
         let message = FutureRecord {
             topic,
-            partition: None,
-            payload: Some(&*record.payload),
+            partition: record.partition,
+            payload: record.payload.as_deref(),
             key: record.key.as_deref(),
             timestamp: record.timestamp,
             headers: Some(record.headers.clone()),

@@ -104,6 +104,22 @@ pub(crate) fn validate(
     valid
 }
 
+/// Rejects the setting with which a sink would report every stored record as a timeout. It is not in
+/// [`RESERVED`], because it is harmless in a source, and when it is off.
+pub(crate) fn require_delivery_reports(
+    properties: &BTreeMap<String, Zeroizing<String>>,
+    problems: &mut Problems,
+) {
+    const NAME: &str = "delivery.report.only.error";
+    let value = properties
+        .get(NAME)
+        .map(|it| it.trim().to_ascii_lowercase());
+    if let Some("true" | "t" | "1") = value.as_deref() {
+        let error = PropertyError::Reserved("the sink needs the report of every record");
+        problems.add(format!("properties.{NAME}"), error.to_string());
+    }
+}
+
 /// Whether the client would authenticate with the host's Kerberos ticket.
 fn uses_kerberos(properties: &BTreeMap<String, Zeroizing<String>>) -> bool {
     let get = |name: &str| Some(properties.get(name)?.trim().to_ascii_uppercase());

@@ -1,14 +1,13 @@
 //! `KafkaSink`: delivers hooks to a topic.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, Guarantees, HostServices, ManagedSink, Ordering, Problems,
-    Publish, RateLimitedLog, inline_limit,
+    CheckStatus, ConcurrencyLimit, Description, Diagnosis, Guarantees, HostServices, ManagedSink,
+    Ordering, Problems, Publish, inline_limit,
 };
 use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use rdkafka::producer::future_producer::Delivery;
@@ -16,7 +15,10 @@ use tokio::time::Instant;
 
 use crate::client_config::TopicClient;
 use crate::options::SinkOptions;
-use crate::producer::{Producers, Record};
+use crate::producer::Record;
+use crate::properties;
+use crate::retention::Retention;
+use crate::writer::Writer;
 
 /// The maximum difference between a record's timestamp and the time of sending. Kafka 4 rejects a
 /// timestamp that is further ahead. Retention counts from the timestamp, so an old one can expire
@@ -33,10 +35,7 @@ pub struct KafkaPublisher {
     client: TopicClient,
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: usize,
-    producers: Arc<Producers>,
-    /// A second producer that sends one record per batch. The sink uses it to resend the records of
-    /// a batch that was rejected as a whole.
-    alone: Arc<Producers>,
+    writer: Writer,
     services: HostServices,
 }
 
@@ -58,12 +57,9 @@ impl Publish for KafkaPublisher {
         let max = options.max_message_bytes.unwrap_or(1_000_000);
         let inline_max_bytes = inline_limit(options.inline_max_bytes, Some(max), &mut problems);
         let max_message_bytes = usize::try_from(max).unwrap_or(usize::MAX);
-        let producer = client.producer(max_message_bytes);
-        let mut alone = producer.clone();
-        alone.set("batch.num.messages", "1");
+        properties::require_delivery_reports(&client.properties, &mut problems);
         problems.into_result(Self {
-            producers: Producers::new(&client.topic, producer),
-            alone: Producers::new(&client.topic, alone),
+            writer: Writer::for_sink(&client, max_message_bytes),
             client,
             services: services.clone(),
             inline_max_bytes,
@@ -89,25 +85,28 @@ impl Publish for KafkaPublisher {
     }
 
     async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
-        Some(self.producers.check(deadline).await)
+        Some(self.writer.check(deadline).await)
+    }
+
+    async fn diagnose(&self, deadline: Instant) -> Diagnosis {
+        if let Err(error) = self.writer.check(deadline).await {
+            return Diagnosis::new(CheckStatus::Failed(error));
+        }
+
+        // A caller that cancels the diagnosis at the deadline must still get its result.
+        let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let retention = Retention::read(&self.client, &self.client.topic, halfway).await;
+        let mut diagnosis = Diagnosis::new(CheckStatus::Ok);
+        diagnosis
+            .warnings
+            .extend(retention.iter().flat_map(warnings));
+        diagnosis
     }
 
     async fn send(&self, record: Record, deadline: Instant) -> Result<Receipt, SinkError> {
-        let stored = match self.producers.store(&record, deadline).await {
-            // The brokers reject a whole batch for one bad record, so resend this record by itself.
-            Err(error) if error.code() == "MessageTooLarge" => {
-                let stored = self.alone.store(&record, deadline).await;
-                stored.inspect(|_| self.warn_of_rejected_batch())
-            }
-            Err(error) if matches!(error.code(), "InvalidRecord" | "InvalidTimestamp") => {
-                self.alone.store(&record, deadline).await
-            }
-            stored => stored,
-        };
-
         let Delivery {
             partition, offset, ..
-        } = stored?;
+        } = self.writer.store(record, deadline).await?;
         Ok(match offset {
             // The brokers recognized a duplicate, and do not report the offset of the original.
             i64::MIN..=-1 => Receipt::new(),
@@ -147,7 +146,7 @@ impl Publish for KafkaPublisher {
     }
 
     async fn flush(&self, deadline: Instant) {
-        tokio::join!(self.producers.flush(deadline), self.alone.flush(deadline));
+        self.writer.flush(deadline).await;
     }
 }
 
@@ -186,8 +185,12 @@ impl KafkaPublisher {
         let timestamp = Some(message.received_at)
             .filter(|at| is_first && u64::try_from(*at).is_ok_and(is_recent));
 
-        let payload = message.payload();
-        let record = Record::new(Some(key), payload, headers.chain(inherited), timestamp);
+        let headers = headers
+            .chain(inherited)
+            .map(|(name, value)| (name, Some(value)));
+        let mut record = Record::new(Some(key), Some(message.payload()), headers);
+        record.timestamp = timestamp;
+
         let (size, max) = (record.size, self.max_message_bytes);
         if size > max {
             let alternative = match message.format {
@@ -205,16 +208,26 @@ impl KafkaPublisher {
         }
         Ok(record)
     }
+}
 
-    fn warn_of_rejected_batch(&self) {
-        static REJECTED_BATCHES: RateLimitedLog = RateLimitedLog::new();
-        if let Some(count) = REJECTED_BATCHES.due() {
-            tracing::warn!(
-                topic = self.client.topic,
-                count,
-                "a batch was too large, and its records were resent singly, possibly out of \
-                 order: set the property batch.size below the topic's max.message.bytes"
-            );
-        }
+/// Describes the settings with which the topic discards confirmed hooks early.
+fn warnings(retention: &Retention) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if retention.is_compacted {
+        warnings.push(
+            "the topic is compacted, so it keeps only the newest hook of each ordering key: set \
+             cleanup.policy to delete"
+                .to_owned(),
+        );
     }
+    if let Some(ms) = retention
+        .ms_from_create_time
+        .filter(|ms| *ms <= MAX_TIMESTAMP_SKEW_MS)
+    {
+        warnings.push(format!(
+            "the topic's retention.ms ({ms}) counts from the time at which a hook was received, so \
+             a delayed hook can expire at once: set message.timestamp.type to LogAppendTime"
+        ));
+    }
+    warnings
 }

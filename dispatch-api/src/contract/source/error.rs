@@ -152,7 +152,8 @@ pub enum SettleError {
     /// was changed.
     #[error("the lease on the message ended before the delivery was settled")]
     Lost(#[source] Option<SourceError>),
-    /// The broker rejected the settlement, or does not support it. Nothing was changed.
+    /// The broker rejected the settlement, or does not support it. The message stays at the broker.
+    /// A source that failed to store a retry's copy or a dead letter may still count the attempt.
     #[error("the settlement was rejected")]
     Refused(#[source] SourceError),
     /// No response arrived. The settlement may have taken effect.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dispatch_api::ErrorClass;
@@ -20,10 +20,10 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 use tokio::sync::{Notify, watch};
 
 use super::Settings;
+use super::ends::Ends;
 use super::offsets::Offsets;
 use super::topic_id::TopicIds;
 use crate::client::{Client, HandshakeErrors};
-use crate::client_config::Start;
 use crate::errors;
 
 /// The delay before a failed rewind is retried.
@@ -47,6 +47,8 @@ pub(super) struct Member {
     /// This lock is held while committed offsets are read, so that a receive waits for a read in
     /// progress instead of starting another.
     reading: Arc<tokio::sync::Mutex<()>>,
+    /// Set only with `start = "latest"`.
+    ends: OnceLock<Ends>,
 }
 
 impl Member {
@@ -67,11 +69,7 @@ impl Member {
             handshake_errors: HandshakeErrors::default(),
         };
 
-        let start = match settings.was_missing.load(Ordering::Relaxed) {
-            true => Start::Earliest,
-            false => settings.start,
-        };
-        let mut config = settings.client.consumer(&settings.group, start);
+        let mut config = settings.client.consumer(&settings.group);
         // Enable the metadata debug log, from which `TopicIds::in_log` reads the topic's id.
         let debug = match config.get("debug").map(str::trim) {
             None | Some("") => "metadata".to_owned(),
@@ -89,7 +87,20 @@ impl Member {
             timeout: settings.client.timeout,
             was_missing: Arc::clone(&settings.was_missing),
             reading: Arc::default(),
+            ends: OnceLock::new(),
         })
+    }
+
+    /// Makes the partitions without a committed offset start at their present ends.
+    pub(super) async fn start_at_ends(self: &Arc<Self>) -> Result<(), SourceError> {
+        let member = Arc::clone(self);
+        let read = move || Ends::read(member.consumer(), &member.topic, member.timeout);
+        let ends = tokio::task::spawn_blocking(read).await;
+        let ends = ends
+            .unwrap_or(Err(KafkaError::Canceled))
+            .map_err(|error| self.failed(&error))?;
+        self.ends.get_or_init(|| ends);
+        Ok(())
     }
 
     pub(super) fn consumer(&self) -> &StreamConsumer<Context> {
@@ -118,8 +129,15 @@ impl Member {
                 && self
                     .seek(partition, Offset::Offset(message.offset()))
                     .is_ok();
-            if !is_put_back && !context.topic_ids().is_stale(partition) {
-                return Ok(message);
+            if is_put_back || context.topic_ids().is_stale(partition) {
+                continue;
+            }
+
+            let start = context.offsets().start(partition);
+            match start.filter(|start| message.offset() < *start) {
+                // If the seek fails, the next skipped record repeats it.
+                Some(start) => drop(self.seek(partition, Offset::Offset(start))),
+                None => return Ok(message),
             }
         }
     }
@@ -147,10 +165,10 @@ impl Member {
         let reading = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             let (consumer, requested) = (member.consumer(), list(&member.topic, &partitions));
-            for offset in consumer
-                .committed_offsets(requested, member.timeout)?
-                .elements()
-            {
+            let committed = consumer.committed_offsets(requested, member.timeout)?;
+            member.start_new_partitions(&committed)?;
+
+            for offset in committed.elements() {
                 // The accessor panics if another program has committed something other than text.
                 let metadata = catch_unwind(AssertUnwindSafe(|| offset.metadata()));
                 let mut topic_ids = consumer.context().topic_ids();
@@ -159,6 +177,44 @@ impl Member {
             Ok(())
         });
         reading.await.unwrap_or(Err(KafkaError::Canceled))
+    }
+
+    /// With `start = "latest"`, commits where each partition without an offset starts. A restart
+    /// would otherwise skip the records that have arrived since.
+    fn start_new_partitions(&self, committed: &TopicPartitionList) -> KafkaResult<()> {
+        let Some(ends) = self.ends.get() else {
+            return Ok(());
+        };
+        let context = self.consumer().context();
+        let is_new_topic =
+            self.was_missing.load(Ordering::Relaxed) || context.topic_ids().has_changed;
+
+        let mut positions = Vec::new();
+        for element in committed.elements() {
+            element.error()?;
+            if element.offset() == Offset::Invalid {
+                let partition = element.partition();
+                let offset = if is_new_topic {
+                    0
+                } else {
+                    ends.start_of(partition)
+                };
+                context.offsets().start_at(partition, offset);
+                let metadata = context.topic_ids().metadata(partition);
+                positions.push(Position {
+                    partition,
+                    offset,
+                    metadata,
+                });
+            }
+        }
+
+        // The commit fails during a rebalance, which ends only if this member polls again. The
+        // subscription then repeats it.
+        if !positions.is_empty() {
+            let _ = self.commit(&positions);
+        }
+        Ok(())
     }
 
     /// Rewinds the partitions whose position belongs to a deleted topic of the same name. Returns
@@ -172,6 +228,9 @@ impl Member {
             let is_rewound = self.seek(partition, Offset::Beginning).is_ok();
             if is_rewound {
                 context.topic_ids().rewound(partition);
+                if self.ends.get().is_some() {
+                    context.offsets().start_at(partition, 0);
+                }
                 tracing::warn!(
                     topic = self.topic,
                     partition,
@@ -236,7 +295,11 @@ impl Member {
             element.set_offset(Offset::Offset(position.offset))
         });
         let sent = added.and_then(|()| self.consumer().commit(&list, CommitMode::Sync));
-        sent.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))
+        sent.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
+
+        let confirmed = Vec::from_iter(positions.iter().map(|it| (it.partition, it.offset)));
+        self.consumer().context().offsets().committed(&confirmed);
+        Ok(())
     }
 
     /// Converts an error that the consumer reported to a [`SourceError`].
@@ -268,7 +331,7 @@ fn partitions(list: &TopicPartitionList) -> BTreeSet<i32> {
     elements.iter().map(|element| element.partition()).collect()
 }
 
-fn list(topic: &str, partitions: &BTreeSet<i32>) -> TopicPartitionList {
+pub(super) fn list(topic: &str, partitions: &BTreeSet<i32>) -> TopicPartitionList {
     let mut list = TopicPartitionList::with_capacity(partitions.len());
     for partition in partitions {
         list.add_partition(topic, *partition);

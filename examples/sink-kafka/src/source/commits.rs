@@ -39,6 +39,15 @@ impl Shared {
         })
     }
 
+    /// Repeats the commit of starting positions in the background, if it has failed.
+    pub(super) fn commit_starts(self: &Arc<Self>) {
+        if let Some(place) = self.context.offsets().uncommitted_start() {
+            let (shared, time_limit) = (Arc::clone(self), self.settings.client.timeout);
+            self.runtime
+                .spawn(async move { timeout(time_limit, shared.send_commit(place)).await });
+        }
+    }
+
     async fn send_commit(&self, place: Place) -> Result<(), SettleError> {
         loop {
             let guard = Arc::clone(&self.committing).lock_owned().await;
@@ -51,13 +60,8 @@ impl Shared {
             }
 
             // The blocking task owns the guard, because the commit continues after a timeout.
-            let context = Arc::clone(&self.context);
             let committing = spawn_blocking(move || {
                 let result = member.commit(&positions);
-                if result.is_ok() {
-                    let positions = positions.iter().map(|it| (it.partition, it.offset));
-                    context.offsets().committed(&Vec::from_iter(positions));
-                }
                 drop(guard);
                 result
             });

@@ -1,4 +1,4 @@
-//! Retries a record by publishing a copy of it.
+//! Retries a record by publishing a copy of it, unless that would harm the topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,61 +8,102 @@ use dispatch_api::message::{Content, HeaderForwarding, Message, Redelivery};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError, deliver_contained};
 use tokio::time::{Instant, timeout_at};
 
-use super::Shared;
 use super::record::StoredRecord;
+use super::{Settings, Shared};
 use crate::errors;
-use crate::producer::Producers;
+use crate::retention::Retention;
+use crate::writer::Writer;
 
 /// Where the copy for a retry is published.
 pub(super) enum Retries {
     /// Through the plan's sink, which accepts only webhook messages.
     Sink(Arc<dyn Sink>),
     /// To the consumed topic, byte for byte.
-    OwnTopic(Arc<Producers>),
+    OwnTopic(Writer),
+    /// Nowhere, because compaction would replace the original and newer records with the copy.
+    InPlace,
+}
+
+impl Retries {
+    /// Returns `InPlace` if the copies would go to the consumed topic, and that is compacted.
+    pub(super) async fn unless_compacted(
+        self,
+        settings: &Settings,
+        max_attempts: Option<u32>,
+    ) -> Self {
+        let (client, source) = (&settings.client, &settings.name);
+        if max_attempts == Some(1) || !self.writes_to(&client.topic) {
+            return self;
+        }
+
+        let deadline = Instant::now() + client.timeout;
+        let Some(retention) = Retention::read(client, &client.topic, deadline).await else {
+            settings.unknown_policy_warning.call_once(|| {
+                tracing::warn!(
+                    source,
+                    "cannot read the topic's cleanup.policy, so retries are appended to the topic; \
+                     if it is compacted, they replace other records: grant DescribeConfigs"
+                );
+            });
+            return self;
+        };
+        if !retention.is_compacted {
+            return self;
+        }
+
+        if max_attempts.is_none() {
+            tracing::warn!(
+                source,
+                "the topic is compacted, so a record that keeps failing holds its partition's \
+                 offset without limit: set max_attempts and dead_letter"
+            );
+        }
+        Self::InPlace
+    }
+
+    fn writes_to(&self, topic: &str) -> bool {
+        match self {
+            // The brokers are not compared, because a cluster has many addresses.
+            Self::Sink(sink) => sink
+                .describe()
+                .is_some_and(|it| it.protocol == "kafka" && it.address == topic),
+            Self::OwnTopic(_) => true,
+            Self::InPlace => false,
+        }
+    }
 }
 
 impl Shared {
-    /// Publishes a copy of the record, which is not delivered until `delay` has passed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error from publishing, or the reason why the record cannot be copied. In the
-    /// latter case nothing was published.
-    pub(super) async fn copy(
-        &self,
-        record: &StoredRecord,
-        delay: Duration,
-        deadline: Instant,
-    ) -> Result<(), SinkError> {
-        let Some(retries) = &self.retries else {
-            return Err(SinkError::config(
-                "NoRetrySink",
-                "a Kafka record is retried by publishing a copy: set out_retry to the sink that \
-                 publishes it",
-            ));
-        };
-
+    /// Returns the mark of the record's next attempt, which is due after `delay`.
+    pub(super) fn next_attempt(&self, record: &StoredRecord, delay: Duration) -> Redelivery {
         let mut redelivery = Redelivery::new(record.count().saturating_add(1));
         if !delay.is_zero() {
             let delay = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
             redelivery.not_before = Some(self.services.unix_ms().saturating_add(delay));
         }
         redelivery.group = Some(self.settings.group.clone());
+        redelivery
+    }
 
-        let sink = match retries {
-            Retries::Sink(sink) => sink,
-            Retries::OwnTopic(producers) => {
-                let copy = record.to_copy(Some(&redelivery));
-                return producers.store(&copy, deadline).await.map(drop);
-            }
-        };
-
+    /// Publishes a copy of the record through a sink.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from publishing, or the reason why the record cannot be copied. In the
+    /// latter case nothing was published.
+    pub(super) async fn copy_through(
+        &self,
+        sink: &dyn Sink,
+        record: &StoredRecord,
+        mut redelivery: Redelivery,
+        deadline: Instant,
+    ) -> Result<(), SinkError> {
         redelivery.key = record.key.clone();
-        redelivery.attributes = record.headers.clone();
+        redelivery.attributes = record.attributes();
         let publishing = async {
             let (envelope, ctx) = self.delivery_of(record).await?;
             let ctx = ctx.with_redelivery(redelivery).with_deadline(deadline);
-            deliver_contained(&**sink, &envelope, &ctx).await
+            deliver_contained(sink, &envelope, &ctx).await
         };
         let published = timeout_at(deadline, publishing).await;
         published.map_or_else(|_| Err(errors::timeout()), |published| published.map(drop))
@@ -74,7 +115,8 @@ impl Shared {
         &self,
         record: &StoredRecord,
     ) -> Result<(Envelope, DeliveryContext), SinkError> {
-        let message = Message::decode(&record.payload).map_err(|error| {
+        let payload = record.body();
+        let message = Message::decode(&payload).map_err(|error| {
             SinkError::permanent(
                 "NotRepeatable",
                 "the record is not a webhook message, so out_retry cannot copy it: ack or drop it",

@@ -1,22 +1,33 @@
 //! Moves messages that have used up their attempts to the dead-letter topic.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use dispatch_api::SinkError;
-use dispatch_api::consume::{SourceError, SubscriptionPlan};
-use tokio::time::Instant;
+use dispatch_api::consume::{SourceError, SourceMeter, SubscriptionPlan};
+use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
+use tokio::time::{Instant, sleep};
 
+use super::Shared;
+use super::offsets::Place;
 use super::record::StoredRecord;
 use crate::client_config::TopicClient;
 use crate::options::is_topic;
-use crate::producer::Producers;
+use crate::retention::Retention;
+use crate::writer::Writer;
+
+/// The range of the backoff after a failed dead letter.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The dead-letter policy: the maximum number of deliveries of a message, and the topic to which it
 /// is moved afterwards.
 pub(super) struct DeadLetter {
     pub(super) max_attempts: u32,
     pub(super) topic: String,
-    producers: Arc<Producers>,
+    writer: Writer,
+    timeout: Duration,
+    failures: RateLimitedLog,
 }
 
 impl DeadLetter {
@@ -35,8 +46,8 @@ impl DeadLetter {
         };
 
         let (code, text) = match topic {
-            // Only a retry copy increases the delivery count. If the source cannot publish copies,
-            // no message would ever reach `max_attempts`.
+            // Only a retry increases the delivery count. If the source rejects retries, no
+            // message would ever reach `max_attempts`.
             _ if max_attempts > 1 && !can_retry => (
                 "NoRetrySink",
                 "max_attempts above 1 needs out_retry, because a Kafka record is retried by \
@@ -55,24 +66,95 @@ impl DeadLetter {
                 return Ok(Some(Self {
                     max_attempts,
                     topic: topic.to_owned(),
-                    producers: Producers::new(topic, client.copy_producer()),
+                    writer: Writer::for_copies(topic, client),
+                    timeout: client.timeout,
+                    failures: RateLimitedLog::new(),
                 }));
             }
         };
         Err(SourceError::config(code, text))
     }
 
+    pub(super) async fn warn_of_compaction(&self, client: &TopicClient) {
+        let retention = Retention::read(client, &self.topic, Instant::now() + self.timeout).await;
+        if retention.is_some_and(|it| it.is_compacted) {
+            tracing::warn!(
+                topic = self.topic,
+                "the dead-letter topic is compacted, so it keeps one dead letter per key and rejects \
+                 those without a key: set cleanup.policy to delete"
+            );
+        }
+    }
+
     /// Stores the record in the dead-letter topic, byte for byte.
     ///
     /// # Errors
     ///
-    /// Returns the same errors as [`Producers::store`].
+    /// Returns the same errors as [`Writer::store`].
     pub(super) async fn store(
         &self,
         record: &StoredRecord,
-        deadline: Instant,
+        meter: &SourceMeter,
     ) -> Result<(), SinkError> {
-        let record = record.to_copy(None);
-        self.producers.store(&record, deadline).await.map(drop)
+        let deadline = Instant::now() + self.timeout;
+        let stored = self
+            .writer
+            .store(record.to_copy(None), deadline)
+            .await
+            .map(drop);
+        meter.dead_lettered(stored.as_ref().map_or_else(SinkError::code, |()| ""));
+        stored
+    }
+}
+
+impl Shared {
+    /// Moves a record that has used up its attempts in the background, so that no receive waits for
+    /// the dead-letter topic. The record stays uncommitted until its dead letter is stored.
+    pub(super) fn dead_letter_later(
+        self: &Arc<Self>,
+        place: Place,
+        record: Arc<StoredRecord>,
+        delay: Duration,
+    ) {
+        if self.context.offsets().mark_spent(place) {
+            self.runtime
+                .spawn(move_spent(Arc::downgrade(self), place, record, delay));
+        }
+    }
+}
+
+/// Repeats a dead letter until it is stored, or until the subscription no longer holds the record.
+async fn move_spent(
+    subscription: Weak<Shared>,
+    place: Place,
+    record: Arc<StoredRecord>,
+    mut delay: Duration,
+) {
+    loop {
+        sleep(delay).await;
+        let holder = subscription.upgrade();
+        let Some(shared) = holder.filter(|it| it.context.offsets().is_held(place)) else {
+            return;
+        };
+        let Some(policy) = &shared.dead_letter else {
+            return;
+        };
+
+        let Err(error) = policy.store(&record, &shared.context.meter).await else {
+            // If this commit fails, the partition's next one covers the record.
+            drop(shared.commit(place));
+            return shared.context.wakeup.notify_one();
+        };
+
+        if let Some(count) = policy.failures.due() {
+            tracing::warn!(
+                source = shared.settings.name,
+                message_id = record.id,
+                error = %ErrorChain(&error),
+                count,
+                "cannot store a dead letter, so the partition's offset does not advance; retrying"
+            );
+        }
+        delay = (delay * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
     }
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::SinkError;
 use dispatch_api::consume::{Delivery, Received, SettleError, Settlement, SourceError};
+use dispatch_api::message::Redelivery;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::copies::Retries;
 use super::offsets::Place;
 use super::record::StoredRecord;
 use crate::errors;
 
-/// The delay before a record that was dropped unsettled is redelivered. It prevents a busy loop.
+/// The shortest delay before a record is redelivered from memory. It prevents a busy loop.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 
 /// The delivery of one record, which is in flight until it is settled or dropped.
@@ -24,42 +26,92 @@ pub(super) struct KafkaDelivery {
     pub(super) place: Place,
     pub(super) record: Arc<StoredRecord>,
     pub(super) received: Received,
-    /// Whether `give_back` has already put the record back, in which case `drop` must not.
+    /// Whether the subscription has taken the record back, in which case `drop` must not put it back.
     pub(super) is_back: AtomicBool,
 }
 
 impl KafkaDelivery {
     /// Publishes the retry copy or dead letter that the settlement needs, if any, and then commits
     /// the record.
-    pub(super) async fn apply(&self, settlement: Settlement) -> Result<(), SettleError> {
-        let shared = &self.shared;
-        if !shared.context.offsets().is_held(self.place) {
+    async fn apply(&self, settlement: Settlement) -> Result<(), SettleError> {
+        if !self.shared.context.offsets().is_held(self.place) {
             return Err(SettleError::Lost(None));
         }
 
-        let deadline = Instant::now() + shared.settings.client.timeout;
-        let policy = shared.dead_letter.as_ref();
-        let policy = policy.filter(|_| self.received.is_last_attempt());
-        let is_copied = match (settlement, policy) {
-            (Settlement::Ack, _) | (Settlement::Drop, None) => false,
+        let policy = self.shared.dead_letter.as_ref();
+        match (
+            settlement,
+            policy.filter(|_| self.received.is_last_attempt()),
+        ) {
+            (Settlement::Ack, _) | (Settlement::Drop, None) => self.commit(false).await,
+            (Settlement::Retry, None) => self.retry(Duration::ZERO).await,
+            (Settlement::RetryAfter(delay), None) => self.retry(delay).await,
             (_, Some(policy)) => {
-                let stored = policy.store(&self.record, deadline).await;
-                let code = stored.as_ref().map_or_else(SinkError::code, |()| "");
-                shared.context.meter.dead_lettered(code);
-                stored?;
-                true
+                if let Err(error) = policy.store(&self.record, &self.shared.context.meter).await {
+                    self.is_back.store(true, Ordering::Relaxed);
+                    let record = Arc::clone(&self.record);
+                    self.shared
+                        .dead_letter_later(self.place, record, REDELIVERY_DELAY);
+                    return Err(error.into());
+                }
+                self.commit(true).await
             }
-            (Settlement::RetryAfter(delay), None) => {
-                shared.copy(&self.record, delay, deadline).await?;
-                true
+        }
+    }
+
+    async fn retry(&self, delay: Duration) -> Result<(), SettleError> {
+        let (shared, record) = (&self.shared, &self.record);
+        let next = shared.next_attempt(record, delay);
+        let deadline = Instant::now() + shared.settings.client.timeout;
+
+        let copied = match &shared.retries {
+            None => return Err(no_retry_sink().into()),
+            Some(Retries::InPlace) => return self.retry_in_place(next),
+            Some(Retries::Sink(sink)) => {
+                shared
+                    .copy_through(&**sink, record, next.clone(), deadline)
+                    .await
             }
-            (Settlement::Retry, None) => {
-                shared.copy(&self.record, Duration::ZERO, deadline).await?;
-                true
+            Some(Retries::OwnTopic(writer)) => {
+                let mut copy = record.to_copy(Some(&next));
+                // The original's producer may have another partitioner.
+                copy.partition = Some(self.place.partition);
+                writer.store(copy, deadline).await.map(drop)
             }
         };
 
-        let committed = shared.commit(self.place).await;
+        match copied {
+            Ok(()) => self.commit(true).await,
+            Err(error) if error.code() == "NotRepeatable" => Err(error.into()),
+            Err(error) => {
+                // If the partition is lost, its new owner redelivers the record.
+                let _ = self.retry_in_place(next);
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Buffers the record as if it were its own delayed copy.
+    fn retry_in_place(&self, next: Redelivery) -> Result<(), SettleError> {
+        let mut record = StoredRecord::clone(&self.record);
+        record.redelivery = Some(next);
+        self.is_back.store(true, Ordering::Relaxed);
+
+        let mut offsets = self.shared.context.offsets();
+        if !offsets.is_held(self.place) {
+            return Err(SettleError::Lost(None));
+        }
+        offsets.delay(
+            self.place,
+            Instant::now() + REDELIVERY_DELAY,
+            Arc::new(record),
+        );
+        self.shared.context.wakeup.notify_one();
+        Ok(())
+    }
+
+    async fn commit(&self, is_copied: bool) -> Result<(), SettleError> {
+        let committed = self.shared.commit(self.place).await;
         let committed = committed.unwrap_or_else(|_| Err(errors::timeout().into()));
         committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
@@ -75,6 +127,13 @@ impl KafkaDelivery {
         }
         is_back
     }
+}
+
+fn no_retry_sink() -> SinkError {
+    SinkError::config(
+        "NoRetrySink",
+        "a Kafka record is retried by publishing a copy: set out_retry to the sink that publishes it",
+    )
 }
 
 /// Adjusts the error of a failed commit to reflect the effects that the settlement already had.

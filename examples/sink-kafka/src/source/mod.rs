@@ -5,6 +5,7 @@ mod commits;
 mod copies;
 mod dead_letter;
 mod delivery;
+mod ends;
 mod offsets;
 mod receive;
 mod record;
@@ -12,7 +13,7 @@ mod topic_id;
 
 use std::fmt;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,7 +35,7 @@ use self::dead_letter::DeadLetter;
 use self::receive::{KafkaSubscription, run_idle_polls};
 use crate::client_config::{Start, TopicClient};
 use crate::options::SourceOptions;
-use crate::producer::Producers;
+use crate::writer::Writer;
 
 /// A queue source that consumes a topic as a member of a consumer group. It does not contact the
 /// brokers until it is opened.
@@ -47,7 +48,8 @@ use crate::producer::Producers;
 /// [`out_retry`](dispatch_api::consume::SourceExt::out_retry) sink, and the original is committed
 /// once the copy is stored. Without that sink, a source that a registry built appends the copy to
 /// the consumed topic. Any other source rejects retries, and also a
-/// [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) above 1.
+/// [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) above 1. If a copy fails or would
+/// harm a compacted topic, the record is [retried in place](crate#retries-and-dead-letters).
 ///
 /// With `max_attempts` and [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), the
 /// source moves a message to the dead-letter topic after that number of deliveries, including those
@@ -76,6 +78,7 @@ pub(crate) struct Settings {
     /// Set once the topic has been found missing. If it is created later, all its records are new,
     /// so consumption begins at the earliest one regardless of `start`.
     was_missing: Arc<AtomicBool>,
+    unknown_policy_warning: Once,
     pub(crate) wait: Duration,
 }
 
@@ -138,6 +141,7 @@ impl KafkaSource {
             group,
             start: options.start.unwrap_or_default(),
             was_missing: Arc::default(),
+            unknown_policy_warning: Once::new(),
             wait: Duration::from_millis(options.wait_ms.unwrap_or(20_000)),
         };
         problems.into_result(Self {
@@ -170,10 +174,10 @@ impl Source for KafkaSource {
         let TopicClient { topic, timeout, .. } = &settings.client;
         let retries = match &plan.out_retry {
             Some(sink) => Some(Retries::Sink(Arc::clone(sink))),
-            None if self.retries_to_own_topic => {
-                let producers = Producers::new(topic, settings.client.copy_producer());
-                Some(Retries::OwnTopic(producers))
-            }
+            None if self.retries_to_own_topic => Some(Retries::OwnTopic(Writer::for_copies(
+                topic,
+                &settings.client,
+            ))),
             None => None,
         };
         let dead_letter = DeadLetter::from_plan(plan, &settings.client, retries.is_some())?;
@@ -206,6 +210,18 @@ impl Source for KafkaSource {
                 _ => error,
             })?;
         }
+
+        if settings.start == Start::Latest {
+            member.start_at_ends().await?;
+        }
+        let (retries, ()) = tokio::join!(
+            async { Some(retries?.unless_compacted(settings, plan.max_attempts).await) },
+            async {
+                if let Some(policy) = &dead_letter {
+                    policy.warn_of_compaction(&settings.client).await;
+                }
+            },
+        );
 
         let subscribed = member.consumer().subscribe(&[topic]);
         subscribed.map_err(|error| member.failed(&error))?;

@@ -8,6 +8,9 @@ use tokio::time::Instant;
 
 use super::record::StoredRecord;
 
+/// The committed offset of a partition whose starting position has not been committed.
+const NO_OFFSET: i64 = -1;
+
 /// Identifies a record within one assignment of its partition to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
@@ -16,7 +19,7 @@ pub(super) struct Place {
     assignment: u64,
 }
 
-/// The state of a partition, from its first record until it is revoked.
+/// The state of a partition, from its first record or its starting position until it is revoked.
 struct Partition {
     assignment: u64,
     /// The offset after the last record that was taken.
@@ -31,6 +34,8 @@ struct Partition {
     /// Set when a record is put back. To preserve order, no record of the partition is delivered
     /// before this time.
     blocked_until: Option<Instant>,
+    /// Records before this offset are skipped. It is cleared when the first record is taken.
+    start: Option<i64>,
 }
 
 /// The state of all records that one subscription has taken from the client.
@@ -40,6 +45,8 @@ pub(super) struct Offsets {
     assignments: u64,
     /// The records that are buffered for delivery, each with the time at which it becomes due.
     waiting: BTreeMap<Place, (Instant, Arc<StoredRecord>)>,
+    /// The records that have used up their attempts, and wait for their dead letters.
+    spent: BTreeSet<Place>,
     /// The assigned partitions from which the client is not fetching.
     pub(super) paused: BTreeSet<i32>,
     /// Whether the group has assigned this member its partitions, and no rebalance is under way.
@@ -61,18 +68,8 @@ impl Offsets {
             self.forget(partition);
         }
 
-        let assignments = &mut self.assignments;
-        let known = self.partitions.entry(partition).or_insert_with(|| {
-            *assignments += 1;
-            Partition {
-                assignment: *assignments,
-                next: offset,
-                unsettled: BTreeMap::new(),
-                consumed: offset,
-                committed: offset,
-                blocked_until: None,
-            }
-        });
+        let known = self.partition_from(partition, offset);
+        known.start = None;
         known.next = offset + 1;
         let place = Place {
             partition,
@@ -89,6 +86,58 @@ impl Offsets {
             }
         }
         Some(place)
+    }
+
+    /// Returns the state of a partition, which begins at `offset` if it is new.
+    fn partition_from(&mut self, partition: i32, offset: i64) -> &mut Partition {
+        self.partitions.entry(partition).or_insert_with(|| {
+            self.assignments += 1;
+            Partition {
+                assignment: self.assignments,
+                next: offset,
+                unsettled: BTreeMap::new(),
+                consumed: offset,
+                committed: offset,
+                blocked_until: None,
+                start: None,
+            }
+        })
+    }
+
+    /// Sets the starting position of a partition that has no committed offset.
+    pub(super) fn start_at(&mut self, partition: i32, offset: i64) {
+        self.forget(partition);
+        let new = self.partition_from(partition, offset);
+        new.start = Some(offset);
+        new.committed = NO_OFFSET;
+    }
+
+    /// Returns the starting position of a partition, until a record has reached it.
+    pub(super) fn start(&self, partition: i32) -> Option<i64> {
+        self.partitions.get(&partition)?.start
+    }
+
+    /// Returns any starting position that the brokers have not confirmed.
+    pub(super) fn uncommitted_start(&self) -> Option<Place> {
+        let (&partition, state) = self
+            .partitions
+            .iter()
+            .find(|(_, it)| it.committed == NO_OFFSET)?;
+        Some(Place {
+            partition,
+            offset: state.consumed,
+            assignment: state.assignment,
+        })
+    }
+
+    /// Counts a record as buffered until it is done. Returns `false` if it is already marked, or if
+    /// this subscription no longer holds it.
+    pub(super) fn mark_spent(&mut self, place: Place) -> bool {
+        self.is_held(place) && self.spent.insert(place)
+    }
+
+    pub(super) fn count_spent(&self) -> usize {
+        self.spent.len()
     }
 
     /// Returns the record's partition, if this subscription can still settle the record.
@@ -118,6 +167,7 @@ impl Offsets {
     /// Marks a record as done, and returns whether that advanced the committable offset of its
     /// partition. Returns `None` if this subscription no longer holds the record.
     pub(super) fn done(&mut self, place: Place) -> Option<bool> {
+        self.spent.remove(&place);
         let partition = self.held_partition(place)?;
         partition.unsettled.remove(&place.offset);
         let first = partition.unsettled.keys().next().copied();
@@ -214,7 +264,7 @@ impl Offsets {
     pub(super) fn waiting(&self, now: Instant) -> (usize, usize) {
         let waiting = self.waiting.values();
         let ready = waiting.filter(|(due, _)| *due <= now).count();
-        (self.waiting.len(), ready)
+        (self.waiting.len() + self.spent.len(), ready)
     }
 
     /// Forgets a partition that the group has revoked, including whether it was paused.
@@ -226,6 +276,7 @@ impl Offsets {
     /// Discards the state and buffered records of a partition, and marks its leases as lost.
     pub(super) fn forget(&mut self, partition: i32) {
         self.waiting.retain(|place, _| place.partition != partition);
+        self.spent.retain(|place| place.partition != partition);
         let gone = self.partitions.remove(&partition);
         let unsettled = gone.into_iter().flat_map(|gone| gone.unsettled);
         for extender in unsettled.filter_map(|(_, extender)| extender) {

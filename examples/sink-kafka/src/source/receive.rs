@@ -7,8 +7,7 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::consume::{Delivery, Settlement, SourceError, Subscription};
-use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
+use dispatch_api::consume::{Delivery, SourceError, Subscription};
 use rdkafka::error::KafkaResult;
 use rdkafka::message::{BorrowedMessage, Message as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -19,7 +18,7 @@ use super::delivery::KafkaDelivery;
 use super::offsets::Place;
 use super::record::StoredRecord;
 
-/// Fetching is paused when this many records are buffered, including delayed ones.
+/// Fetching is paused when this many records are buffered, including delayed and spent ones.
 const MAX_WAITING: usize = 1_000;
 
 /// An idle poll pauses fetching when this many records are ready for the next receive. Fetching
@@ -55,13 +54,6 @@ enum Fetched {
     /// wait with these deadlines.
     Due(Wait),
     Nothing,
-}
-
-/// The next due records.
-enum Run {
-    Deliveries(Vec<Box<dyn Delivery>>),
-    /// The first due record has used up its attempts, and must be dead-lettered.
-    Spent(KafkaDelivery),
 }
 
 /// An open subscription: one member of a consumer group.
@@ -160,13 +152,20 @@ impl Shared {
         loop {
             wait = match self.thread.run(Arc::clone(self).fetch(max, wait)).await? {
                 Fetched::Due(wait) => wait,
+                Fetched::Nothing if self.is_full_of_spent() => return Err(dead_letters_pending()),
                 Fetched::Nothing => return Ok(Vec::new()),
             };
-            let deliveries = self.take_due(max).await;
+            let deliveries = self.take_due(max);
             if !deliveries.is_empty() || Instant::now() >= wait.until {
                 return Ok(deliveries);
             }
         }
+    }
+
+    /// Whether fetching cannot resume until dead letters are stored.
+    fn is_full_of_spent(&self) -> bool {
+        let offsets = self.context.offsets();
+        !offsets.paused.is_empty() && offsets.count_spent() + MAX_PREFETCHED > MAX_WAITING
     }
 
     /// Moves records from the client to the buffer until `max` are due, or until some are due and
@@ -266,48 +265,21 @@ impl Shared {
         Some((place, Arc::new(StoredRecord::new(message))))
     }
 
-    /// Takes the due records. It never awaits while it holds a delivery, so it is cancel safe.
-    async fn take_due(self: &Arc<Self>, max: usize) -> Vec<Box<dyn Delivery>> {
-        loop {
-            match self.take_run(max) {
-                Run::Deliveries(deliveries) => return deliveries,
-                Run::Spent(delivery) => {
-                    self.context.meter.received(1, "MaxAttemptsExceeded");
-                    let _ = self
-                        .runtime
-                        .spawn(Arc::clone(self).move_to_dead_letter(delivery))
-                        .await;
-                }
-            }
-        }
-    }
-
-    fn take_run(self: &Arc<Self>, max: usize) -> Run {
+    fn take_due(self: &Arc<Self>, max: usize) -> Vec<Box<dyn Delivery>> {
         let _guard = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
         let mut deliveries: Vec<Box<dyn Delivery>> = Vec::new();
         while deliveries.len() < max {
-            let now = Instant::now();
-            let Some((place, record)) = self.context.offsets().due(now) else {
+            let Some((place, record)) = self.context.offsets().due(Instant::now()) else {
                 break;
             };
-
-            let policy = self.dead_letter.as_ref();
-            let is_spent = policy.is_some_and(|policy| record.count().get() > policy.max_attempts);
-            if is_spent && !deliveries.is_empty() {
-                self.context.offsets().delay(place, now, record);
-                break;
-            }
-
-            match self.admit(place, record) {
-                Some(delivery) if is_spent => return Run::Spent(delivery),
-                Some(delivery) => deliveries.push(Box::new(delivery)),
-                None => {}
+            if let Some(delivery) = self.admit(place, record) {
+                deliveries.push(Box::new(delivery));
             }
         }
-        Run::Deliveries(deliveries)
+        deliveries
     }
 
-    /// Creates a record's delivery, unless the record is delayed or is a copy for another group.
+    /// Creates a record's delivery, unless the record is delayed, spent or a copy for another group.
     fn admit(self: &Arc<Self>, place: Place, record: Arc<StoredRecord>) -> Option<KafkaDelivery> {
         let now = Instant::now();
         let copy = record.redelivery.as_ref();
@@ -331,6 +303,12 @@ impl Shared {
         };
 
         let policy = self.dead_letter.as_ref();
+        if policy.is_some_and(|policy| record.count().get() > policy.max_attempts) {
+            self.context.meter.received(1, "MaxAttemptsExceeded");
+            self.dead_letter_later(place, record, Duration::ZERO);
+            return None;
+        }
+
         let is_last = policy.is_some_and(|policy| record.count().get() >= policy.max_attempts);
         Some(KafkaDelivery {
             shared: Arc::clone(self),
@@ -339,23 +317,6 @@ impl Shared {
             record,
             is_back: AtomicBool::new(false),
         })
-    }
-
-    /// Moves a record to the dead-letter topic. If that fails, dropping the delivery puts the
-    /// record back, and the move is retried when the record is next due.
-    async fn move_to_dead_letter(self: Arc<Self>, delivery: KafkaDelivery) {
-        static NOT_MOVED: RateLimitedLog = RateLimitedLog::new();
-        if let Err(error) = delivery.apply(Settlement::Drop).await
-            && let Some(count) = NOT_MOVED.due()
-        {
-            tracing::warn!(
-                source = self.settings.name,
-                message_id = delivery.received.id(),
-                error = %ErrorChain(&error),
-                count,
-                "failed to move a record to the dead-letter topic; retrying at its next delivery"
-            );
-        }
     }
 
     /// Polls the consumer while no receive runs, so that it takes part in rebalances. Records that
@@ -400,12 +361,23 @@ fn not_joined(name: &str) -> SourceError {
     )
 }
 
+fn dead_letters_pending() -> SourceError {
+    SourceError::transient(
+        "DeadLettersPending",
+        "receiving has stopped until the dead-letter topic accepts the records that have used up \
+         their attempts",
+    )
+}
+
 /// Runs idle polls until the subscription is closed or dropped.
 pub(super) async fn run_idle_polls(subscription: Weak<Shared>) {
     loop {
         sleep(IDLE_POLL_INTERVAL).await;
         match subscription.upgrade() {
-            Some(shared) if !shared.context.offsets().is_closed => shared.idle_poll().await,
+            Some(shared) if !shared.context.offsets().is_closed => {
+                shared.commit_starts();
+                shared.idle_poll().await;
+            }
             _ => return,
         }
     }

@@ -12,13 +12,14 @@ use rdkafka::message::{BorrowedMessage, Headers as _, Message as _, Timestamp};
 use crate::producer::Record;
 
 /// An owned copy of a record that was read from the topic.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct StoredRecord {
-    id: String,
+    pub(super) id: String,
     pub(super) key: Option<Bytes>,
-    pub(super) payload: Bytes,
+    /// `None` is a tombstone.
+    payload: Option<Bytes>,
     /// The headers, except for the redelivery header.
-    pub(super) headers: Vec<(String, Bytes)>,
+    headers: Vec<(String, Option<Bytes>)>,
     /// The time at which the broker appended the record, if the topic uses `LogAppendTime`.
     sent_at: Option<SystemTime>,
     /// The parsed redelivery header, which marks the record as a retry copy.
@@ -31,13 +32,15 @@ impl StoredRecord {
         let mut redelivery = None;
         let mut headers = Vec::new();
         for header in message.headers().into_iter().flat_map(|all| all.iter()) {
-            let value = header.value.unwrap_or_default();
             if header.key == Redelivery::ATTRIBUTE {
-                let text = std::str::from_utf8(value).ok();
+                let text = std::str::from_utf8(header.value.unwrap_or_default()).ok();
                 redelivery = text.and_then(Redelivery::from_attribute);
                 continue;
             }
-            headers.push((header.key.to_owned(), Bytes::copy_from_slice(value)));
+            headers.push((
+                header.key.to_owned(),
+                header.value.map(Bytes::copy_from_slice),
+            ));
         }
 
         let sent_at = match message.timestamp() {
@@ -48,7 +51,7 @@ impl StoredRecord {
         Self {
             id: format!("{topic}/{partition}/{offset}"),
             key: message.key().map(Bytes::copy_from_slice),
-            payload: Bytes::copy_from_slice(message.payload().unwrap_or_default()),
+            payload: message.payload().map(Bytes::copy_from_slice),
             headers,
             sent_at: sent_at
                 .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
@@ -59,11 +62,22 @@ impl StoredRecord {
     /// Returns the message that is passed to a handler.
     pub(super) fn received(&self, lease: Lease) -> Received {
         let key = self.key.as_deref();
-        Received::new(&*self.id, self.payload.clone(), lease)
-            .with_attributes(self.headers.clone())
+        Received::new(&*self.id, self.body(), lease)
+            .with_attributes(self.attributes())
             .with_group(key.map(|key| String::from_utf8_lossy(key).into_owned()))
             .with_redelivery_count(Some(self.count().get()))
             .with_sent_at(self.sent_at)
+    }
+
+    pub(super) fn body(&self) -> Bytes {
+        self.payload.clone().unwrap_or_default()
+    }
+
+    pub(super) fn attributes(&self) -> Vec<(String, Bytes)> {
+        let headers = self.headers.iter().cloned();
+        headers
+            .map(|(name, value)| (name, value.unwrap_or_default()))
+            .collect()
     }
 
     /// Returns a record with the same key, payload and headers, optionally marked as a retry. Its
@@ -73,12 +87,12 @@ impl StoredRecord {
         let headers = self
             .headers
             .iter()
-            .map(|(name, value)| (&**name, &**value))
+            .map(|(name, value)| (&**name, value.as_deref()))
             .chain(
                 mark.iter()
-                    .map(|mark| (Redelivery::ATTRIBUTE, mark.as_bytes())),
+                    .map(|mark| (Redelivery::ATTRIBUTE, Some(mark.as_bytes()))),
             );
-        Record::new(self.key.clone(), self.payload.clone(), headers, None)
+        Record::new(self.key.clone(), self.payload.clone(), headers)
     }
 
     /// Returns the delivery count: 1 for an original, and one more for each successive copy.

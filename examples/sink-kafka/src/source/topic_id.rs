@@ -20,6 +20,8 @@ pub(super) struct TopicIds {
     positions: BTreeMap<i32, Option<Arc<str>>>,
     /// The assigned partitions whose committed metadata has not been read.
     unread: BTreeSet<i32>,
+    /// Whether the topic's id has changed since the brokers first reported it.
+    pub(super) has_changed: bool,
 }
 
 impl TopicIds {
@@ -32,6 +34,7 @@ impl TopicIds {
     }
 
     pub(super) fn set_current(&mut self, id: &str) {
+        self.has_changed |= self.current.as_deref().is_some_and(|known| known != id);
         let id = self.current.insert(id.into());
         for position in self.positions.values_mut() {
             position.get_or_insert_with(|| Arc::clone(id));
@@ -62,7 +65,11 @@ impl TopicIds {
 
     /// Returns the metadata to commit with a partition's offset.
     pub(super) fn metadata(&self, partition: i32) -> Option<String> {
-        let id = self.positions.get(&partition)?.as_ref()?;
+        let id = self
+            .positions
+            .get(&partition)
+            .unwrap_or(&self.current)
+            .as_ref()?;
         Some(format!("{METADATA_PREFIX}{id}"))
     }
 

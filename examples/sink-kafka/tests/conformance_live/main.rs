@@ -22,6 +22,7 @@ mod fixture;
 mod listener;
 #[path = "../conformance/producing.rs"]
 mod producing;
+mod settings;
 #[path = "../conformance/topics.rs"]
 mod topics;
 #[path = "../conformance/wire.rs"]
@@ -104,7 +105,8 @@ fn main() -> ExitCode {
         secure: Listener::secure(),
     };
     if adapter.unavailable().is_none() {
-        let trials = clients::trials(&topics, adapter.secure.as_ref());
+        let mut trials = clients::trials(&topics, adapter.secure.as_ref());
+        trials.extend(settings::trials(&topics, adapter.secure.as_ref()));
         if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {
             return topics.gone_after(ExitCode::FAILURE);
         }

@@ -8,5 +8,8 @@ mod consuming;
 mod keeping;
 mod pipelining;
 mod registration;
+mod rejections;
 mod sending;
 mod support;
+#[path = "../../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;

@@ -1,0 +1,84 @@
+//! Tests the requests that a source repeats in the background after the brokers reject them.
+
+use dispatch_api::consume::{BuiltSource, SourceRegistry};
+use dispatch_api::plugin::HostServices;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use serde_json::{Value, json};
+
+use crate::consuming::{STEP_TIMEOUT, max, put};
+use crate::support::{Cluster, TOPIC};
+use crate::wait::until;
+
+fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
+    options["brokers"] = json!([cluster.mock.bootstrap_servers()]);
+    options["topic"] = TOPIC.into();
+    options["group"] = "workers".into();
+    options["wait_ms"] = 300.into();
+    let registry = SourceRegistry::linked().unwrap();
+    registry
+        .build("kafka", &options, &HostServices::new())
+        .unwrap()
+}
+
+async fn until_committed(cluster: &Cluster, offset: i64) {
+    let reader: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", cluster.mock.bootstrap_servers())
+        .set("group.id", "workers")
+        .create()
+        .unwrap();
+    let mut partitions = TopicPartitionList::new();
+    partitions.add_partition(TOPIC, 0);
+
+    until("the commit", async || {
+        let committed = reader.committed_offsets(partitions.clone(), STEP_TIMEOUT);
+        committed.unwrap().elements()[0].offset() == Offset::Offset(offset)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_starting_position_is_committed_after_a_rebalance_has_rejected_it() {
+    let cluster = Cluster::start(1);
+    put(&cluster, &[(&b"k"[..], &b"history"[..]); 2], &[]);
+    let rebalancing = RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::OffsetCommit, &[rebalancing; 5]);
+
+    let subscription = source(&cluster, json!({"start": "latest"}))
+        .open()
+        .await
+        .unwrap();
+    until_committed(&cluster, 2).await;
+    assert!(subscription.receive(max(1)).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_buffer_full_of_rejected_dead_letters_is_an_error_until_they_are_stored() {
+    let cluster = Cluster::start(1);
+    cluster.mock.create_topic("dead", 1, 1).unwrap();
+    let spent = [("dispatch_redelivery", "count=2")];
+    put(&cluster, &[(&b"k"[..], &b"spent"[..]); 1_000], &spent);
+    let invalid = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::Produce, &[invalid; 10_000]);
+
+    let options = json!({"max_attempts": 1, "dead_letter": "dead"});
+    let subscription = source(&cluster, options).open().await.unwrap();
+    until("the error", async || {
+        let received = subscription.receive(max(10)).await;
+        received.is_err_and(|error| error.code() == "DeadLettersPending")
+    })
+    .await;
+
+    cluster.mock.clear_request_errors(RDKafkaApiKey::Produce);
+    until_committed(&cluster, 1_000).await;
+    put(&cluster, &[(b"k", b"good")], &[]);
+    until("the next record", async || {
+        subscription.receive(max(10)).await.unwrap().len() == 1
+    })
+    .await;
+}
