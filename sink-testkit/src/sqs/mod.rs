@@ -79,6 +79,8 @@
 //!   exact. Its standard queues then never reorder, duplicate or hide messages, or return fewer
 //!   than they could.
 //! - Its attributes change at once.
+//! - A send just after `PurgeQueue` or `CreateQueue` is always safe. SQS may delete a message that
+//!   is sent within a minute of a purge, and a new queue may be unusable for a second.
 //! - It does not check the format of trace headers, or model messages that a disconnected client
 //!   receives.
 //!

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::answer::{ErrorCode, ServiceError, invalid_parameter};
 use super::limits::{DELAY, VISIBILITY, WAIT};
@@ -159,6 +159,21 @@ impl QueueAttributes {
             shown.remove(KMS_REUSE);
         }
         shown
+    }
+
+    /// Returns a copy whose redrive policy has a numeric `maxReceiveCount`, as SQS stores it.
+    pub(crate) fn normalized(&self) -> Self {
+        let mut normalized = self.clone();
+        if let Some(policy) = self.redrive() {
+            let policy = json!({
+                "deadLetterTargetArn": policy.target_arn,
+                "maxReceiveCount": policy.max_receive_count,
+            });
+            normalized
+                .0
+                .insert("RedrivePolicy".to_owned(), policy.to_string());
+        }
+        normalized
     }
 
     pub(crate) fn is(&self, name: &str, value: &str) -> bool {

@@ -411,6 +411,8 @@ impl SqsServerBuilder {
     /// | A standard queue with messages returns none | Documented | A guess: 1 in 500 receives that wait for at most two seconds |
     /// | The results of a batch are reordered | Recorded for deletes and visibility changes; a guess for sends | Every batch is shuffled |
     /// | In a batch, a visibility change of a deleted message fails with `ReceiptHandleIsInvalid` | Recorded | Always |
+    /// | The deduplication id of a FIFO dead letter is its message id | Documented | Always |
+    /// | A redrive policy's `maxReceiveCount` is returned as a number, even if it was set as a string | Reported by users | Always |
     /// | Message counts lag | Documented | A guess: up to one second. SQS can take a minute or more |
     /// | A FIFO queue throttles each action on messages | Documented for sends, receives and deletes | 300 requests per second, as documented. The burst of 300 is a guess |
     ///

@@ -188,6 +188,9 @@ impl State {
                 message.sequence_number = Some(self.next_sequence_number());
                 message.sent_at = now;
                 message.retained_from = now;
+                if treatment == Treatment::Realistic {
+                    message.deduplication_id = Some(message.id.clone());
+                }
             }
             if let Some((target, _)) = &policy {
                 self.queue(target, now)?.push(message);

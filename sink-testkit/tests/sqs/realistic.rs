@@ -168,3 +168,41 @@ async fn a_fifo_queue_allows_300_requests_per_second_and_action_without_high_thr
         .ok();
     assert_eq!(accepted(5).await, 5);
 }
+
+#[tokio::test]
+async fn a_redrive_policy_and_its_fifo_dead_letters_are_returned_as_on_sqs() {
+    let server = server().realistic(1).start().await.unwrap();
+    let client = Client::of(&server);
+    let policy = |count: Value| {
+        let target = server.queue_arn("dead.fifo");
+        json!({ "deadLetterTargetArn": target, "maxReceiveCount": count }).to_string()
+    };
+    let (quoted, numeric) = (policy("1".into()), policy(1.into()));
+    let fifo = ("FifoQueue", "true");
+    server.create_queue("dead.fifo", [fifo]).await.unwrap();
+    let attributes = [fifo, ("RedrivePolicy", &*quoted)];
+    server.create_queue("q.fifo", attributes).await.unwrap();
+
+    client.put_fifo("q.fifo", "group", "a").await;
+    client.take("q.fifo").await;
+    server.clock().advance(Duration::from_secs(30));
+    client.take("q.fifo").await;
+
+    let letter = client.take("dead.fifo").await.remove(0);
+    let request = json!({ "AttributeNames": ["RedrivePolicy"] });
+    let shown = client
+        .on("q.fifo", "GetQueueAttributes", request)
+        .await
+        .ok();
+    assert_eq!(
+        [
+            &letter["Attributes"]["MessageDeduplicationId"],
+            &shown["Attributes"]["RedrivePolicy"]
+        ],
+        [&letter["MessageId"], &json!(numeric)]
+    );
+
+    // The returned policy still describes the existing queue.
+    let attributes = [fifo, ("RedrivePolicy", &*numeric)];
+    server.create_queue("q.fifo", attributes).await.unwrap();
+}

@@ -92,7 +92,7 @@ pub(crate) fn create_queue(
 
     let wanted = QueueAttributes::new(is_fifo).with(attributes)?;
     if let Some(queue) = state.queues.get(name) {
-        if queue.attributes.with(attributes)? != queue.attributes {
+        if queue.attributes.with(attributes)?.normalized() != queue.attributes.normalized() {
             return Err(ServiceError::new(
                 ErrorCode::QueueNameExists,
                 format!("a queue named {name} exists with other attributes"),
@@ -220,7 +220,10 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
         ("QueueArn", arn),
     ];
 
-    let mut shown = queue.attributes.shown();
+    let mut shown = match call.treatment {
+        Treatment::Exact => queue.attributes.shown(),
+        Treatment::Realistic => queue.attributes.normalized().shown(),
+    };
     shown.extend(computed.map(|(name, value)| (name.to_owned(), value)));
     shown.retain(|name, _| {
         wanted
