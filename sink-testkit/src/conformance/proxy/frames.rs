@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -240,10 +241,11 @@ impl<W: Wire> Connection<W> {
     }
 
     /// Forwards the server's responses. Returns, which closes the connection at once, when a
-    /// response must be lost. If the server's stream ends or fails, the queued frames are written
-    /// to the client before the connection closes.
+    /// response must be lost. If the server's stream ends or fails, the queued and held frames are
+    /// written to the client before the connection closes.
     async fn replies(&self, from: OwnedReadHalf) {
         let mut from = BufReader::new(from);
+        let mut held = Vec::new();
         while let Ok(Some(frame)) = W::read(&mut from).await {
             let (key, frame) = self.received(frame);
             let due = lock(&self.at_reply).remove(&key);
@@ -263,12 +265,12 @@ impl<W: Wire> Connection<W> {
                     send(&queue, frame);
                     lock(&self.at_reply).insert(key.clone(), AtReply::Queue(queue));
                     let to_client = self.to_client.clone();
-                    tokio::spawn(async move {
+                    held.push(tokio::spawn(async move {
                         gate.pass().await;
                         while let Some(frame) = queued.recv().await {
                             send(&to_client, frame);
                         }
-                    });
+                    }));
                 }
                 Some(AtReply::Queue(queue)) => {
                     send(&queue, frame);
@@ -278,6 +280,9 @@ impl<W: Wire> Connection<W> {
             self.outstanding.settle(&key);
         }
 
+        // Each task ends when its queue is dropped and its frames are forwarded.
+        lock(&self.at_reply).clear();
+        join_all(held).await;
         send(&self.to_client, Bytes::new());
         std::future::pending::<()>().await;
     }

@@ -1,4 +1,4 @@
-//! Tests of the order of the proxy's own responses.
+//! Tests of the order in which the proxy forwards responses and closes connections.
 
 use std::io;
 use std::time::Duration;
@@ -13,10 +13,13 @@ use crate::conformance::{Destination, Fault, Hold, Operation, ProxyRequest, Rule
 
 /// A line protocol whose responses are matched by position. `send <queue>` is a request.
 #[derive(Clone)]
-struct Lines;
+struct Lines<const IS_ORDERED: bool>;
 
-impl Wire for Lines {
-    const ORDER: FrameOrder = FrameOrder::Both;
+impl<const IS_ORDERED: bool> Wire for Lines<IS_ORDERED> {
+    const ORDER: FrameOrder = match IS_ORDERED {
+        true => FrameOrder::Both,
+        false => FrameOrder::Free,
+    };
 
     async fn read(from: &mut FrameReader) -> io::Result<Option<Bytes>> {
         let mut line = Vec::new();
@@ -41,7 +44,8 @@ impl Wire for Lines {
 /// Starts a proxy that throttles the queue `full`. Its server slowly echoes every line but `noop`.
 async fn start() -> FaultProxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let proxy = FaultProxy::start(listener.local_addr().unwrap().to_string(), Lines).unwrap();
+    let proxy =
+        FaultProxy::start(listener.local_addr().unwrap().to_string(), Lines::<true>).unwrap();
     tokio::spawn(async move {
         let (from, mut to) = listener.accept().await.unwrap().0.into_split();
         let mut lines = BufReader::new(from).lines();
@@ -96,4 +100,32 @@ async fn an_injected_response_waits_behind_a_held_one() {
 async fn a_frame_without_a_response_does_not_block_an_injected_one() {
     let responses = exchange(&start().await, "noop\nsend full\n", 1).await;
     assert_eq!(responses, "throttled\n");
+}
+
+#[tokio::test]
+async fn the_servers_close_waits_behind_a_held_response() {
+    async fn responses(wire: impl Wire) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = FaultProxy::start(listener.local_addr().unwrap().to_string(), wire).unwrap();
+        let hold = Hold::new();
+        let rule = Rule::new(Operation::Send, Fault::HoldReply(hold.gate()));
+        proxy.script().add(&Destination::new("a"), rule);
+
+        let serve = async {
+            let mut server = BufReader::new(listener.accept().await.unwrap().0);
+            server.read_line(&mut String::new()).await.unwrap();
+            server.write_all(b"stored\nbye\n").await.unwrap();
+            drop(server);
+
+            hold.arrived().await;
+            // Give the close time to overtake the response.
+            sleep(Duration::from_millis(100)).await;
+            hold.release();
+        };
+        // The third read ends only when the connection closes.
+        tokio::join!(exchange(&proxy, "send a\n", 3), serve).0
+    }
+
+    assert_eq!(responses(Lines::<true>).await, "stored\nbye\n");
+    assert_eq!(responses(Lines::<false>).await, "stored\nbye\n");
 }
