@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         return sink_testkit::conformance::main(LAZY_POOL, 0);
     }
 
-    let correct_pool = sink_testkit::conformance::main(PoolAdapter::CORRECT, 39);
+    let correct_pool = sink_testkit::conformance::main(PoolAdapter::CORRECT, 40);
     match run_mutants() {
         ExitCode::SUCCESS => correct_pool,
         failure => failure,

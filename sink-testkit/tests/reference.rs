@@ -35,5 +35,5 @@ impl Adapter for SelectedModes {
 }
 
 fn main() -> ExitCode {
-    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(140, 669))
+    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(144, 686))
 }

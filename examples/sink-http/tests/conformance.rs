@@ -97,5 +97,5 @@ impl PostingSink for Http {
 }
 
 fn main() -> std::process::ExitCode {
-    conformance::main(Http, 54)
+    conformance::main(Http, 55)
 }

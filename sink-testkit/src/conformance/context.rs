@@ -12,7 +12,8 @@ use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, ErrorClass};
 use tokio::time::{sleep, timeout};
 
-use super::failure::{Checked, Failure, check};
+use super::early::EarlyResult;
+use super::failure::{Checked, Failure};
 use super::fault::{FaultScript, Rule};
 use super::fixture::{Fixture, FixtureError};
 use super::history::History;
@@ -147,6 +148,24 @@ impl<'f> Context<'f> {
             .await
     }
 
+    /// Makes the broker accept or reject writes. If the fixture cannot, the case does not apply.
+    pub(super) async fn set_writable(
+        &self,
+        destination: &Destination,
+        is_writable: bool,
+    ) -> Checked {
+        let step = if is_writable {
+            "accept writes"
+        } else {
+            "reject writes"
+        };
+        let changed = self.fixture.set_writable(destination, is_writable);
+        match self.of_fixture(step, changed).await? {
+            true => Ok(()),
+            false => Err(Failure::not_applicable("no Fixture::set_writable")),
+        }
+    }
+
     // Envelopes.
 
     /// An id that no other envelope of the case has.
@@ -214,19 +233,22 @@ impl<'f> Context<'f> {
     }
 
     /// Checks that a delivery stays pending for 20 polls, and then for the profile's `margin`.
-    pub(super) async fn stays_open<T>(
+    pub(super) async fn stays_open<T: EarlyResult>(
         &self,
         step: &str,
         what: &mut Pin<&mut impl Future<Output = T>>,
     ) -> Checked {
         self.step(step);
+        let early = |result: T| Err(Failure::new(step, "no result yet", result.describe()));
         for _ in 0..20 {
             let polled = poll_fn(|cx| Poll::Ready(what.as_mut().poll(cx))).await;
-            check(polled.is_pending(), step, "no result yet", "a result")?;
+            if let Poll::Ready(result) = polled {
+                return early(result);
+            }
             tokio::task::yield_now().await;
         }
-        let ended = timeout(self.profile.margin(), what).await.is_ok();
-        check(!ended, step, "no result yet", "a result")
+        let ended = timeout(self.profile.margin(), what).await;
+        ended.map_or(Ok(()), early)
     }
 
     /// Gives a non-durable sink's messages time to arrive, because such a sink does not wait for
@@ -288,22 +310,21 @@ impl<'f> Context<'f> {
 
     /// Polls `subject` until `count` requests are held at the gate. Fails if `subject` completes
     /// first.
-    pub(super) async fn arrivals<T>(
+    pub(super) async fn arrivals<T: EarlyResult>(
         &self,
         hold: &Hold,
         count: usize,
         subject: &mut Pin<&mut impl Future<Output = T>>,
     ) -> Checked {
         let arrived = pin!(hold.arrivals(count));
+        let expected = "no result while the destination holds the request";
         let both = async {
             tokio::select! {
                 biased;
-                () = arrived => true,
-                _ = subject => false,
+                () = arrived => Ok(()),
+                result = subject => Err(Failure::new("hold", expected, result.describe())),
             }
         };
-        let is_held = self.ended("wait for the request", both).await?;
-        let expected = "no result while the destination holds the request";
-        check(is_held, "hold", expected, "a result")
+        self.ended("wait for the request", both).await?
     }
 }

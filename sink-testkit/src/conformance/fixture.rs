@@ -162,6 +162,7 @@ pub trait Fixture: Send + Sync {
     /// Use a real state that does not depend on the message, such as a full or read-only broker,
     /// and keep the stored messages. The state may affect the whole server. Unlike an injected
     /// error, it shows whether the sink recognizes the broker's own form of a rejection.
+    /// The cases of a source use it to reject retry copies and dead letters.
     async fn set_writable(
         &self,
         _destination: &Destination,
@@ -358,6 +359,9 @@ pub struct SourceOptions {
     /// Whether the source uses credentials that are not allowed to receive. Used with
     /// [`Capability::Forbidden`](super::Capability::Forbidden).
     pub is_forbidden: bool,
+    /// Whether a new group skips the existing messages. Used with
+    /// [`Capability::StartAtEnd`](super::Capability::StartAtEnd).
+    pub starts_at_end: bool,
 }
 
 impl SourceOptions {
@@ -369,6 +373,7 @@ impl SourceOptions {
             lease: profile.lease,
             wait: profile.wait,
             is_forbidden: false,
+            starts_at_end: false,
         }
     }
 }

@@ -30,7 +30,7 @@
 //! | `the first case failed, so no other case ran` | Fix the fixture or the sink until the suite can read back a delivered message. |
 //! | `only 21 cases ran, but the minimum is 22` | Find the case that no longer applies, or lower the argument of [`main`]. With the filter `::`, the suite lists such cases. |
 //! | `Not claimed by the plugin` | If the plugin has one of the listed features, declare it in the profile. |
-//! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, as the next section describes. |
+//! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, faults and capabilities, as the next section describes. |
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
 //! | `180 of 188 transport faults reached the sink` | The client backed off for longer than the suite waits. Shorten its backoff in the fixture's options. |
 //! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Set `CONFORMANCE_SEED` to cover other byte offsets. |
@@ -68,6 +68,10 @@
 //! | Use on several runtimes | `AnyRuntime` | |
 //! | Cancelled receives, which `consume::Poller` handles | `CancelSafe` | |
 //! | `Received::is_last_attempt` | `Redrive`, `LastAttempt` | |
+//! | A rejected dead letter | `Redrive` | `set_writable` |
+//! | Attempts that count although their retry copy or dead letter is rejected | `CountsFailedCopies` | `set_writable` |
+//! | Retry copies without an `out_retry` sink | `Copies`, `OwnCopies` | `sink` |
+//! | A new group that skips the existing messages | `StartAtEnd` | `source` applies `SourceOptions::starts_at_end` |
 //!
 //! The profile's `Guarantees` enable the tests of order, deduplication and size limits. To test
 //! error classes, provide `Profile::error_table` and `FaultKind::Row`.
@@ -182,6 +186,7 @@
 
 mod case;
 mod context;
+mod early;
 mod failure;
 mod fault;
 mod files;

@@ -368,6 +368,20 @@ pub enum Capability {
     /// A sink delivers a hook whose event id its destination would reject as an attribute, and
     /// [omits](dispatch_api::message::Message::may_omit) the attributes that contain the id.
     OmitsInvalidEventId,
+
+    // Copies and starting positions.
+    /// With [`Capability::Copies`]: the source publishes its own retry copies to the consumed
+    /// destination if the plan has no `out_retry`. The cases then omit that sink, unless they test
+    /// it.
+    OwnCopies,
+    /// An attempt counts even if the broker rejects its retry copy or dead letter. The subscription
+    /// keeps delivering other messages, and stores the dead letter when the broker accepts it.
+    ///
+    /// [`Fixture::set_writable`](super::Fixture::set_writable) must not affect receives or acks.
+    CountsFailedCopies,
+    /// A new group can start after the existing messages. See
+    /// [`SourceOptions::starts_at_end`](super::SourceOptions::starts_at_end).
+    StartAtEnd,
 }
 
 /// The parts of a message's key.

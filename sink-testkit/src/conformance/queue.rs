@@ -123,13 +123,26 @@ impl Context<'_> {
         }
     }
 
-    /// Returns the default subscription plan. If the source retries by publishing copies, the plan
-    /// includes a sink for the copies.
+    /// Returns the default subscription plan. If the source needs a sink for its retry copies, the
+    /// plan includes one.
     pub(super) fn plan_for(&self, destination: &Destination) -> SubscriptionPlan {
         let mut plan = SubscriptionPlan::new();
-        if self.has(Capability::Copies) {
+        if self.has(Capability::Copies) && !self.has(Capability::OwnCopies) {
             plan.out_retry = self.fixture.sink(destination);
         }
+        plan
+    }
+
+    /// Like [`Context::plan_for`], but moves a message to `dead` after `cap` attempts.
+    pub(super) fn capped_plan(
+        &self,
+        destination: &Destination,
+        cap: u32,
+        dead: &Destination,
+    ) -> SubscriptionPlan {
+        let mut plan = self.plan_for(destination);
+        plan.max_attempts = Some(cap);
+        plan.dead_letter = Some(dead.name().to_owned());
         plan
     }
 

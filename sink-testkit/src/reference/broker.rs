@@ -127,6 +127,8 @@ struct Queue {
     is_full: bool,
     /// The maximum number of deliveries of a message, and the name of the dead-letter queue.
     redrive: Option<(u32, String)>,
+    /// The consumer groups that have subscribed.
+    groups: BTreeSet<String>,
     messages: Vec<Message>,
     repeats: HashMap<String, (Duration, StoredEntry)>,
 }
@@ -206,6 +208,7 @@ impl Broker {
             max_bytes,
             is_full: false,
             redrive: None,
+            groups: BTreeSet::new(),
             messages: Vec::new(),
             repeats: HashMap::new(),
         };
@@ -308,6 +311,22 @@ impl Broker {
         key_id
     }
 
+    /// Returns whether the consumer group has ever subscribed to the queue.
+    pub(super) fn has_group(&self, queue: &str, group: &str) -> bool {
+        let state = self.state();
+        let queue = state.queues.get(queue);
+        queue.is_some_and(|queue| queue.groups.contains(group))
+    }
+
+    /// Marks all current messages as consumed by the consumer group.
+    pub(super) fn skip_to_end(&self, queue: &str, group: &str) {
+        if let Some(queue) = self.state().queues.get_mut(queue) {
+            for message in &mut queue.messages {
+                message.turn(group).is_consumed = true;
+            }
+        }
+    }
+
     /// Starts a subscription for a consumer group. Returns `false` if the queue does not exist.
     pub(super) fn open(&self, queue: &str, group: &str, redrive: Option<(u32, String)>) -> bool {
         let mut state = self.state();
@@ -315,6 +334,7 @@ impl Broker {
             return false;
         };
         queue.redrive = redrive.or(queue.redrive.take());
+        queue.groups.insert(group.to_owned());
         if queue.kind == QueueKind::Log {
             let messages = queue.messages.iter_mut();
             // Acknowledgements after the first unacknowledged message are not committed.
@@ -558,12 +578,17 @@ impl State {
         queue.map(|queue| queue.messages.push(message)).is_some()
     }
 
-    /// Dead-letters the messages that have used up their deliveries and are no longer leased.
+    /// Dead-letters the messages that have used up their deliveries and are no longer leased. They
+    /// stay in their queue while its dead-letter queue is full.
     fn redrive(&mut self) {
         let now = Instant::now();
+        let full = self.queues.iter().filter(|(_, queue)| queue.is_full);
+        let full: BTreeSet<String> = full.map(|(name, _)| name.clone()).collect();
+
         let mut spent = Vec::new();
         for queue in self.queues.values_mut() {
-            let Some((cap, dead)) = &queue.redrive else {
+            let redrive = queue.redrive.as_ref();
+            let Some((cap, dead)) = redrive.filter(|(_, dead)| !full.contains(dead)) else {
                 continue;
             };
             for message in &mut queue.messages {
@@ -687,6 +712,7 @@ impl Queue {
 
     fn receive(&mut self, request: &Request) -> Vec<Handed> {
         let (now, group, kind) = (Instant::now(), &*request.group, self.kind);
+        let cap = self.redrive.as_ref().map_or(u32::MAX, |(cap, _)| *cap);
         let left = self.messages.iter_mut();
         let mut left: Vec<&mut Message> = left.filter(|message| message.is_left(group)).collect();
         // A key is blocked while one of its messages is leased or delayed.
@@ -701,7 +727,7 @@ impl Queue {
             let is_busy = key.is_some_and(|key| busy.contains(key));
             let copied = message.copy.as_ref().map_or(0, |copy| copy.count.get() - 1);
             let turn = message.turn(group);
-            if is_busy || turn.ready_at > now {
+            if is_busy || turn.ready_at > now || turn.receives >= cap {
                 return None;
             }
 

@@ -250,6 +250,7 @@ impl Fixture for ReferenceFixture {
             kind,
             group: options.group.clone(),
             has_groups: kind != QueueKind::Ordered,
+            starts_at_end: options.starts_at_end,
             key: if options.is_forbidden { STRANGER } else { 0 },
             lease: options.lease,
             wait: options.wait,

@@ -187,6 +187,7 @@ impl MemoryQueue {
                 kind: self.kind,
                 group: CONSUMER_GROUP.to_owned(),
                 has_groups: false,
+                starts_at_end: false,
                 key: 0,
                 lease: Duration::from_secs(30),
                 wait: WAIT,

@@ -109,6 +109,8 @@ pub(super) fn of_source(mode: Mode) -> Profile {
         Capability::Compete,
         Capability::Attributes,
         Capability::Count,
+        Capability::CountsFailedCopies,
+        Capability::StartAtEnd,
         Capability::Confirmed,
         Capability::InFlight,
         Capability::Deletion,

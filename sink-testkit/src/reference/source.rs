@@ -36,6 +36,8 @@ pub(super) struct SourceSettings {
     pub(super) group: String,
     /// Whether each group gets every message.
     pub(super) has_groups: bool,
+    /// Whether a new group skips the existing messages.
+    pub(super) starts_at_end: bool,
     /// The index in [`KEYS`] of the credentials that the source uses.
     pub(super) key: usize,
     /// How long a delivery is leased without an extension.
@@ -85,6 +87,9 @@ impl ReferenceSource {
             wire: Arc::clone(&self.wire),
             services: HostServices::new(),
         });
+        if settings.starts_at_end && !broker.has_group(&settings.queue, &settings.group) {
+            broker.skip_to_end(&settings.queue, &settings.group);
+        }
         if !broker.open(&settings.queue, &settings.group, redrive) {
             return Err(client.error(Refusal::new("DestinationMissing")).into());
         }

@@ -33,12 +33,17 @@ pub(crate) const SHARED: &str = "shared";
 
 /// The source's mode, in which each record goes to one member of the consumer group.
 const GROUP: &str = "group";
+/// The mode of a source that a registry builds, which appends its retry copies to its own topic.
+const REGISTRY: &str = "registry";
 /// The source's timeout, which is long enough for the mock cluster to admit a group member after
 /// another has left.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The adapter that tests the plugin against an in-process mock cluster.
-pub(crate) struct Mocked;
+pub(crate) struct Mocked {
+    /// Whether [`of_registry_source`] is among the modes.
+    pub(crate) has_registry_mode: bool,
+}
 
 #[async_trait]
 impl Adapter for Mocked {
@@ -47,7 +52,9 @@ impl Adapter for Mocked {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        vec![of_sink(SINGLE), of_sink(SHARED), of_source()]
+        let mut profiles = vec![of_sink(SINGLE), of_sink(SHARED), of_source()];
+        profiles.extend(self.has_registry_mode.then(of_registry_source));
+        profiles
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
@@ -161,6 +168,8 @@ pub(crate) fn of_source() -> Profile {
         Capability::Attributes,
         Capability::Copies,
         Capability::Count,
+        Capability::CountsFailedCopies,
+        Capability::StartAtEnd,
         Capability::Confirmed,
         Capability::Redrive,
         Capability::LastAttempt,
@@ -204,5 +213,12 @@ pub(crate) fn of_source() -> Profile {
     profile.wait = Duration::from_millis(500);
     profile.timeout = GROUP_TIMEOUT;
     profile.guarantees.max_message_bytes = Some(900_000);
+    profile
+}
+
+/// Returns the profile of the source as a worker builds it.
+pub(crate) fn of_registry_source() -> Profile {
+    let mut profile = of_source().with_capabilities([Capability::OwnCopies]);
+    REGISTRY.clone_into(&mut profile.mode);
     profile
 }

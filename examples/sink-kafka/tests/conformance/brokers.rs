@@ -163,16 +163,18 @@ impl Brokers {
         .await?
     }
 
-    /// Makes the mock cluster reject every record for lack of replicas, or accept records again.
+    /// Makes the mock cluster reject every record with this error, or accept records again.
     /// Returns `false` for real brokers.
-    pub(crate) async fn set_writable(&self, is_writable: bool) -> Result<bool, FixtureError> {
+    pub(crate) async fn reject_records(
+        &self,
+        error: Option<RDKafkaRespErr>,
+    ) -> Result<bool, FixtureError> {
         self.ask(move |state| {
             let Kind::Mock(mock) = &state.kind else {
                 return false;
             };
             mock.clear_request_errors(RDKafkaApiKey::Produce);
-            if !is_writable {
-                let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS;
+            if let Some(error) = error {
                 mock.request_errors(RDKafkaApiKey::Produce, &[error; 10_000]);
             }
             true

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::Sink;
-use dispatch_api::consume::Source;
+use dispatch_api::consume::{Source, SourceRegistry};
 use dispatch_api::plugin::HostServices;
+use rdkafka::types::RDKafkaRespErr;
 use serde_json::{Value, json};
-use sink_kafka::{KafkaSink, KafkaSource, Property, SourceOptions as KafkaOptions};
+use sink_kafka::{KafkaSink, KafkaSource, Property, SourceOptions as KafkaOptions, Start};
 use sink_testkit::conformance::{
-    Destination, FaultProxy, FaultScript, Fixture, FixtureError, Nowhere, Profile, SourceOptions,
-    StoredMessage, Unreachable,
+    Capability, Destination, FaultProxy, FaultScript, Fixture, FixtureError, Nowhere, Profile,
+    SourceOptions, StoredMessage, Unreachable,
 };
 
 use crate::adapter::SINGLE;
@@ -206,7 +207,14 @@ impl Fixture for TopicFixture {
     }
 
     async fn set_writable(&self, _: &Destination, is_writable: bool) -> Result<bool, FixtureError> {
-        self.brokers.set_writable(is_writable).await
+        let error = match self.profile.plugin {
+            Some(_) => RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS,
+            // The client does not retry this error, so a copy fails before its timeout.
+            None => RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED,
+        };
+        self.brokers
+            .reject_records((!is_writable).then_some(error))
+            .await
     }
 
     async fn fail_over(&self, destination: &Destination) -> Result<bool, FixtureError> {
@@ -257,6 +265,7 @@ impl Fixture for TopicFixture {
         let mut own: KafkaOptions = serde_json::from_value(common).unwrap();
         own.group = Some(group_id(destination, &options.group));
         own.wait_ms = millis(options.wait);
+        own.start = options.starts_at_end.then_some(Start::Latest);
         // After all members have left a group, the mock cluster waits this long for them.
         let session_timeout = if self.proxy.is_some() {
             "4000"
@@ -276,6 +285,12 @@ impl Fixture for TopicFixture {
         ] {
             let value = Property::Text(value.to_owned());
             own.properties.insert(name.to_owned(), value);
+        }
+
+        if self.profile.has(Capability::OwnCopies) {
+            let registry = SourceRegistry::with([&sink_kafka::SOURCE_PLUGIN]).unwrap();
+            let built = registry.build("kafka", &json!(own), &HostServices::new());
+            return Ok(built.map_err(|error| error.to_string())?.source);
         }
         let source = KafkaSource::new(&own, &HostServices::new());
         Ok(Arc::new(source.map_err(|problems| problems.to_string())?))

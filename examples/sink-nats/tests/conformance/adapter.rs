@@ -154,6 +154,7 @@ fn of_source(mode: &str) -> Profile {
             Capability::Delay,
             Capability::Extension,
             Capability::Count,
+            Capability::CountsFailedCopies,
             Capability::Redrive,
             Capability::LastAttempt,
             Capability::DropAtCapIsDead,
@@ -183,7 +184,8 @@ fn of_source(mode: &str) -> Profile {
         }
     }
     if mode == LOG {
-        profile = profile.with_capabilities([Capability::Groups]);
+        // A work queue has one consumer, which must start at the beginning.
+        profile = profile.with_capabilities([Capability::Groups, Capability::StartAtEnd]);
     }
     profile.lease = Duration::from_secs(2);
     profile.max_lease = Some(Duration::from_secs(86_400));

@@ -321,6 +321,7 @@ impl Fixture for StreamFixture {
             source: source.map_err(|problems| problems.to_string())?,
             address: self.server.address.clone(),
             lease: options.lease,
+            starts_at_end: options.starts_at_end,
         }))
     }
 

@@ -1,4 +1,4 @@
-//! A source whose durable consumer has the ack wait that a case requires.
+//! A source whose durable consumer has the ack wait and the starting position that a case requires.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{Source, SourceError, Subscription, SubscriptionPlan};
+use serde_json::json;
 use sink_nats::NatsSource;
 use sink_testkit::conformance::FixtureError;
 
@@ -18,16 +19,28 @@ pub(crate) struct Tuned {
     /// The server's own address, which bypasses the proxy.
     pub(crate) address: String,
     pub(crate) lease: Duration,
+    /// The source has no such option, so the operator creates a consumer that starts there.
+    pub(crate) starts_at_end: bool,
 }
 
 impl Tuned {
     async fn tune(&self) -> Result<(), FixtureError> {
         let (stream, durable) = (self.source.stream(), self.source.durable());
         let mut client = Client::connect(&self.address).await?;
+        let lease = u64::try_from(self.lease.as_nanos())?;
         let Some(info) = client.consumer(stream, durable).await? else {
+            if self.starts_at_end {
+                let config = json!({
+                    "durable_name": durable,
+                    "deliver_policy": "new",
+                    "ack_policy": "explicit",
+                    "ack_wait": lease,
+                });
+                client.change_consumer(stream, durable, &config).await?;
+            }
             return Ok(());
         };
-        let lease = u64::try_from(self.lease.as_nanos())?;
+
         let mut config = info["config"].clone();
         if config["ack_wait"].as_u64() == Some(lease) {
             return Ok(());

@@ -37,6 +37,8 @@ pub struct FaultProxy {
     upstream: String,
     network: Arc<Network>,
     script: Arc<Script>,
+    /// `None` without a [`Wire`].
+    order: Option<FrameOrder>,
     listener: Tasks,
     connections: Tasks,
     handle: Handle,
@@ -46,6 +48,10 @@ pub struct FaultProxy {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+const fn order_of<W: Wire>(_: &W) -> FrameOrder {
+    W::ORDER
 }
 
 impl FaultProxy {
@@ -67,6 +73,7 @@ impl FaultProxy {
             upstream: server.into(),
             network: Arc::default(),
             script: Arc::default(),
+            order: None,
             listener: Tasks::default(),
             connections: Tasks::default(),
             handle: runtime.handle().clone(),
@@ -84,7 +91,8 @@ impl FaultProxy {
     pub fn start(server: impl Into<String>, wire: impl Wire) -> io::Result<Self> {
         // A `Wire` reads from a socket, so the frame relay needs a port of its own.
         let port = Port::reserve()?;
-        let proxy = Self::tcp(port.address().to_string())?;
+        let mut proxy = Self::tcp(port.address().to_string())?;
+        proxy.order = Some(order_of(&wire));
         let _inside = proxy.handle.enter();
         let (server, script) = (server.into(), Arc::clone(&proxy.script));
         let serve =
@@ -116,6 +124,11 @@ impl FaultProxy {
     #[must_use]
     pub fn sender(&self, envelope_id: &str) -> Option<String> {
         self.script.sender(envelope_id)
+    }
+
+    /// Whether an injected response can overtake the server's responses.
+    pub(super) fn can_reorder(&self) -> bool {
+        self.order.is_some_and(|order| order != FrameOrder::Both)
     }
 
     pub(super) fn traffic(&self) -> Traffic {

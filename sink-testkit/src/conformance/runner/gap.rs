@@ -34,6 +34,9 @@ pub(in crate::conformance) enum Gap {
     Method {
         name: &'static str,
         declaration: String,
+        /// `false` if other declarations show that the method exists. Such a mode sorts first, so
+        /// it is the one reported.
+        may_be_missing: bool,
     },
     /// The fixture has another limitation, which the case found while it ran.
     Limitation(String),
@@ -78,6 +81,7 @@ impl Gap {
             false => Self::Method {
                 name: "faults",
                 declaration,
+                may_be_missing: profile.faults.is_empty(),
             },
         }
     }
@@ -96,6 +100,7 @@ impl Gap {
         Self::Method {
             name,
             declaration: format!("Capability::{capability:?}"),
+            may_be_missing: name != "source",
         }
     }
 
@@ -113,6 +118,11 @@ impl Gap {
     /// The gap's name in the report.
     pub(super) fn label(&self) -> String {
         match self {
+            Self::Method {
+                declaration,
+                may_be_missing: false,
+                ..
+            } => declaration.clone(),
             Self::Method { name, .. } => format!("Fixture::{name}"),
             Self::Limitation(text) | Self::Unclaimed(text) => text.clone(),
         }

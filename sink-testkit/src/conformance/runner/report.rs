@@ -142,7 +142,10 @@ impl Report {
             gains.entry(method).or_default().disruptions += 1;
         }
         for gap in closed.into_iter().chain(&self.history_gaps) {
-            if let Gap::Method { name, declaration } = gap {
+            if let Gap::Method {
+                name, declaration, ..
+            } = gap
+            {
                 gains
                     .entry(name)
                     .or_default()
@@ -347,6 +350,19 @@ mod tests {
             report.contains("FaultKind::Redirect") && !report.contains("Fixture"),
             "{report}"
         );
+    }
+
+    #[test]
+    fn a_fixture_with_some_faults_is_asked_only_for_the_others() {
+        let some = report_with(|profile| {
+            profile
+                .faults
+                .retain(|(_, kind)| *kind != FaultKind::Redirect);
+        });
+        assert!(some.contains("): FaultKind::Redirect.\n"), "{some}");
+
+        let none = report_with(|profile| profile.faults.clear());
+        assert!(none.contains("): Fixture::faults.\n"), "{none}");
     }
 
     #[test]

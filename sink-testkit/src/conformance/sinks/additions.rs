@@ -1,4 +1,5 @@
-//! A caller's attributes, delay, group and deduplication id arrive if the sink declares them.
+//! A caller's attributes, delay, group and deduplication id arrive if the sink declares them. Any
+//! sink can be given an ordering key.
 
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use super::helpers::{check_refused, find};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::{Producer, failed, succeeded};
-use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, check, check_eq};
+use crate::conformance::{
+    Capability, Case, Checked, Failure, FaultKind, Operation, StoredMessage, check, check_eq,
+};
 
 pub(super) const CASES: &[Case] = &[
     case!(
@@ -35,6 +38,10 @@ pub(super) const CASES: &[Case] = &[
         "the destination deduplicates by the id that the caller has chosen"
     )
     .optional(),
+    case!(
+        unusual_ordering_keys_arrive_or_are_rejected,
+        "a delivery with any ordering key arrives, or is rejected permanently before any request"
+    ),
 ];
 
 /// Attribute names and values that some destinations accept, and others must reject.
@@ -186,5 +193,66 @@ async fn an_own_deduplication_id_replaces_the_envelopes(context: &Context<'_>) -
         "the stored ids",
         &&[Some("order-1"), Some("order-2")][..],
         &&ids[..],
+    )
+}
+
+async fn unusual_ordering_keys_arrive_or_are_rejected(context: &Context<'_>) -> Checked {
+    const PREFIX: &str = "quay-7/harbor/";
+    let longest = "k".repeat(256 - PREFIX.len());
+    let sink = context.producer().await?;
+
+    let mut count = 0;
+    for (label, value) in [
+        ("a space", "order 42"),
+        ("punctuation", r#"a.*>+&=%#"\"#),
+        ("non-ASCII text", "Sm\u{f6}gen\u{1f30a}"),
+        ("256 bytes", &*longest),
+    ] {
+        let (envelope, step) = (context.envelope(), format!("an ordering key with {label}"));
+        let key = format!("{PREFIX}{value}");
+        let ctx = context.first_attempt().with_ordering_key(&*key);
+        let result = context
+            .ended(&step, sink.deliver_in(&envelope, &ctx))
+            .await?;
+        if result.is_err() {
+            let error = failed(&step, result)?;
+            check_refused(&step, &error)?;
+            check_unsent(context, &sink, &step, &envelope)
+                .map_err(|failure| failure.with_error(&error))?;
+            continue;
+        }
+
+        // The destination's own key may be a digest, and the attribute may be omitted.
+        count += 1;
+        let stored = sink.wait_for(count).await?;
+        let attribute = find(&step, &stored, &envelope)?.attribute("ankusa_ordering_key");
+        let is_intact = attribute.is_none_or(|attribute| attribute == key);
+        check(is_intact, &step, "an unchanged attribute", "another value")?;
+    }
+
+    sink.all_once().await
+}
+
+/// Checks that no request has carried this envelope.
+fn check_unsent(
+    context: &Context<'_>,
+    sink: &Producer<'_>,
+    step: &str,
+    envelope: &Envelope,
+) -> Checked {
+    if !context.profile.plays(Operation::Send, FaultKind::Requests) {
+        context.unchecked("a rejection before any request (no FaultKind::Requests)");
+        return Ok(());
+    }
+
+    let id = envelope.id().to_string();
+    let requests = context
+        .faults()?
+        .requests(&sink.destination, Operation::Send);
+    check(
+        !requests.iter().any(|it| it.envelopes.contains(&id)),
+        step,
+        "Ok, or a rejection before any request",
+        "a request that the destination rejected",
     )
 }

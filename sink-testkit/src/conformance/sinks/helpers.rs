@@ -11,6 +11,7 @@ use dispatch_api::{Envelope, ErrorClass, Outcome, Receipt, SinkError};
 use tokio::time::sleep;
 
 use crate::conformance::context::Context;
+use crate::conformance::early::EarlyResult;
 use crate::conformance::producer::{Producer, succeeded};
 use crate::conformance::{Checked, Clock, Failure, StoredMessage, check, check_eq};
 
@@ -96,13 +97,15 @@ pub(super) fn ids(envelopes: &[Envelope]) -> Vec<String> {
 }
 
 /// Polls each call once, and fails the case if any call completes.
-pub(super) async fn start<T>(
+pub(super) async fn start<T: EarlyResult>(
     step: &str,
     calls: &mut [Pin<Box<impl Future<Output = T>>>],
 ) -> Checked {
     for call in calls {
         let polled = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
-        check(polled.is_pending(), step, "the delivery waits", "a result")?;
+        if let Poll::Ready(result) = polled {
+            return Err(Failure::new(step, "the delivery waits", result.describe()));
+        }
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::Settlement;
@@ -10,9 +11,10 @@ use dispatch_api::plugin::{DrainReport, Guarantees};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
 use tokio::time::Instant;
 
+use super::dead_letters::await_letters;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::id_of;
+use crate::conformance::queue::{check_same, id_of};
 use crate::conformance::{Capability, Case, Checked, Gate, Hold, check, check_eq};
 
 pub(super) const CASES: &[Case] = &[
@@ -27,6 +29,17 @@ pub(super) const CASES: &[Case] = &[
         "a retry whose copy cannot be published returns an error and keeps the original"
     )
     .needs(&[Capability::Copies]),
+    case!(
+        copy_that_fails_counts_as_an_attempt,
+        "a message whose retry copies are rejected is redelivered with a rising count, up to \
+         max_attempts"
+    )
+    .optional()
+    .needs(&[
+        Capability::Copies,
+        Capability::Count,
+        Capability::CountsFailedCopies,
+    ]),
     case!(
         copy_outlives_what_is_acked_behind_its_original,
         "acknowledging later messages does not acknowledge a retry copy"
@@ -81,7 +94,7 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     let elsewhere = context.named_destination("later").await?;
     let hold = Hold::new();
     let mut plan = context.plan_for(&elsewhere);
-    plan.out_retry = publisher(plan.out_retry, Some(hold.gate()));
+    plan.out_retry = publisher(context.fixture.sink(&elsewhere), Some(hold.gate()));
     let options = context.options();
     let queue = context.subscribe_with(destination, options, plan).await?;
 
@@ -108,11 +121,16 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
 }
 
 async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
-    for has_sink in [true, false] {
+    let sinks: &[bool] = match context.has(Capability::OwnCopies) {
+        true => &[true],
+        false => &[true, false],
+    };
+    for &has_sink in sinks {
         let destination = context.destination().await?;
         let ids = context.put_hooks(&destination, 1).await?;
         let mut plan = context.plan_for(&destination);
-        plan.out_retry = publisher(plan.out_retry.filter(|_| has_sink), None);
+        let sink = context.fixture.sink(&destination);
+        plan.out_retry = publisher(sink.filter(|_| has_sink), None);
         let broken = context.subscribe_with(destination.clone(), context.options(), plan);
         match broken.await {
             Ok(broken) => {
@@ -131,6 +149,50 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
         queue.only_these_are_left(&ids).await?;
     }
     Ok(())
+}
+
+async fn copy_that_fails_counts_as_an_attempt(context: &Context<'_>) -> Checked {
+    const CAP: u32 = 3;
+    let destination = context.destination().await?;
+    let dead = context.named_destination("spent").await?;
+    let ids = context.put_hooks(&destination, 1).await?;
+    let mut plan = match context.has(Capability::Redrive) {
+        true => context.capped_plan(&destination, CAP, &dead),
+        false => context.plan_for(&destination),
+    };
+    match context.has(Capability::OwnCopies) {
+        true => context.set_writable(&destination, false).await?,
+        false => plan.out_retry = publisher(plan.out_retry, None),
+    }
+    let queue = context
+        .subscribe_with(destination, context.options(), plan)
+        .await?;
+
+    let attempt = async |number| {
+        let delivery = queue.next_is(&ids[0]).await?;
+        let count = delivery.received().redelivery_count();
+        check_eq("the count of deliveries", &Some(number), &count).map(|()| delivery)
+    };
+    for number in 1..CAP {
+        context
+            .settle_err(attempt(number).await?, Settlement::Retry)
+            .await?;
+    }
+    let last = attempt(CAP).await?;
+
+    // The rejection may affect the whole server, including the dead-letter destination.
+    if context.has(Capability::OwnCopies) {
+        context.set_writable(&queue.destination, true).await?;
+    }
+    if context.has(Capability::Redrive) {
+        context.settle_ok(last, Settlement::Retry).await?;
+        let receive = async || queue.nothing_comes(Duration::ZERO).await;
+        let letters = await_letters(context, &dead, 1, receive).await?;
+        check_same("dead letters", &ids, &letters)?;
+    } else {
+        context.settle_ok(last, Settlement::Ack).await?;
+    }
+    queue.expect_unsettled(0).await
 }
 
 async fn copy_outlives_what_is_acked_behind_its_original(context: &Context<'_>) -> Checked {

@@ -2,6 +2,7 @@
 
 mod cancellation;
 mod copies;
+mod dead_letters;
 mod helpers;
 mod leases;
 mod order;
@@ -12,6 +13,7 @@ mod redrive;
 mod retry;
 mod runtimes;
 mod settle;
+mod start;
 mod stop;
 
 use super::case::Case;
@@ -26,7 +28,9 @@ pub(super) const CASES: &[&[Case]] = &[
     copies::CASES,
     leases::CASES,
     redrive::CASES,
+    dead_letters::CASES,
     order::CASES,
+    start::CASES,
     stop::CASES,
     recovery::CASES,
     runtimes::CASES,

@@ -44,12 +44,13 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 /// Returns an empty queue that allows `cap` attempts per message, and its dead-letter queue.
-async fn capped<'c>(context: &'c Context<'c>, cap: u32) -> Checked<(Queue<'c>, Destination)> {
+pub(super) async fn capped<'c>(
+    context: &'c Context<'c>,
+    cap: u32,
+) -> Checked<(Queue<'c>, Destination)> {
     let destination = context.destination().await?;
     let dead = context.named_destination("spent").await?;
-    let mut plan = context.plan_for(&destination);
-    plan.max_attempts = Some(cap);
-    plan.dead_letter = Some(dead.name().to_owned());
+    let plan = context.capped_plan(&destination, cap, &dead);
     let queue = context.subscribe_with(destination, context.options(), plan);
     Ok((queue.await?, dead))
 }

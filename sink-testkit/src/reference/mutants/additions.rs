@@ -7,6 +7,7 @@ use crate::reference::mode::Mode;
 
 const ATTRIBUTES: &str = "own_attributes_arrive_or_are_rejected";
 const DELAY: &str = "a_delay_hides_the_message";
+const KEYS: &str = "unusual_ordering_keys_arrive_or_are_rejected";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
@@ -53,5 +54,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "an_own_deduplication_id_replaces_the_envelopes",
         "the stored ids",
         Seam::Entry(|message| message.dedup_id = Some(message.envelope_id())),
+    ),
+    Mutant::new(
+        "sends an ordering key as the broker's key without validating it",
+        KEYS,
+        "with a space: expected Ok, or a rejection before any request",
+        Seam::Entry(|message| {
+            if let Some(key) = message.attribute("ankusa_ordering_key") {
+                message.key = Some(key.to_owned());
+            }
+        }),
+    ),
+    Mutant::new(
+        "truncates a long ordering key",
+        KEYS,
+        "with 256 bytes: expected an unchanged attribute",
+        Seam::Entry(|message| {
+            for (_, value) in &mut message.attributes {
+                value.truncate(128);
+            }
+        }),
     ),
 ];

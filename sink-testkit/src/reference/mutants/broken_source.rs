@@ -21,6 +21,8 @@ use tokio::time::sleep;
 
 use super::link::lock;
 use super::seam::Seam;
+use crate::conformance::StoredMessage;
+use crate::reference::broker::Broker;
 use crate::reference::source::ReferenceSource;
 
 /// Wraps the reference source in one that applies the mutant's defect.
@@ -40,7 +42,12 @@ impl Source for BrokenSource {
         if let Seam::Open(change) = self.seam {
             change(&mut plan, &self.inner.broker, &self.inner.settings);
         }
+        let redrive = match self.seam {
+            Seam::DeadLetter(_) => Redrive::take(&mut plan, &self.inner.broker),
+            _ => None,
+        };
         Ok(Arc::new(BrokenSubscription {
+            redrive,
             inner: self.inner.open(&plan).await?,
             seam: self.seam,
             opened_on: Handle::current(),
@@ -59,8 +66,27 @@ impl fmt::Debug for BrokenSource {
     }
 }
 
+/// A redrive policy that `Seam::DeadLetter` applies in place of the broker.
+#[derive(Clone, Debug)]
+struct Redrive {
+    broker: Arc<Broker>,
+    max_attempts: u32,
+    dead_letter: String,
+}
+
+impl Redrive {
+    fn take(plan: &mut SubscriptionPlan, broker: &Arc<Broker>) -> Option<Self> {
+        Some(Self {
+            broker: Arc::clone(broker),
+            max_attempts: plan.max_attempts.take()?,
+            dead_letter: plan.dead_letter.take()?,
+        })
+    }
+}
+
 #[derive(Debug)]
 struct BrokenSubscription {
+    redrive: Option<Redrive>,
     inner: Arc<dyn Subscription>,
     seam: Seam,
     /// The runtime that opened the subscription.
@@ -114,6 +140,7 @@ impl Subscription for BrokenSubscription {
             }
             Box::new(BrokenDelivery {
                 inner: Some(inner),
+                redrive: self.redrive.clone(),
                 seam: self.seam,
                 received,
             })
@@ -161,6 +188,7 @@ impl Subscription for BrokenSubscription {
 struct BrokenDelivery {
     /// `None` once the delivery is settled.
     inner: Option<Box<dyn Delivery>>,
+    redrive: Option<Redrive>,
     seam: Seam,
     received: Received,
 }
@@ -177,6 +205,14 @@ impl Delivery for BrokenDelivery {
             // The broker gets the wrong settlement.
             Seam::ChangeSettlement(change) => {
                 inner.settle(change(settlement, &self.received)).await
+            }
+            // The source stores its own dead letter.
+            Seam::DeadLetter(store) if settlement != Settlement::Ack => {
+                let count = self.received.redelivery_count().unwrap_or(1);
+                let redrive = self.redrive.as_ref().filter(|it| count >= it.max_attempts);
+                let letter = StoredMessage::new(self.received.body().clone());
+                let changed = redrive.map(|it| store(&it.broker, &it.dead_letter, letter));
+                inner.settle(changed.unwrap_or(settlement)).await
             }
             // The broker gets the right settlement, but the caller gets the wrong result.
             Seam::ChangeSettleResult(change) => change(settlement, inner.settle(settlement).await),

@@ -87,6 +87,9 @@ pub(in crate::reference) enum Seam {
     FirstRuntime,
     /// Changes the settlement of a delivery.
     ChangeSettlement(fn(Settlement, &Received) -> Settlement),
+    /// Replaces the broker's redrive policy. After a failed last attempt, it gets the name of the
+    /// dead-letter queue and the letter, and returns the settlement of the original.
+    DeadLetter(fn(&Broker, &str, StoredMessage) -> Settlement),
     /// Changes the result of a settlement.
     ChangeSettleResult(fn(Settlement, Result<(), SettleError>) -> Result<(), SettleError>),
     /// Reports a settlement as successful immediately, and performs it after the returned delay.

@@ -349,4 +349,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::ChangeSettlement(|settlement, _| replace_retry(Settlement::Ack, settlement)),
     )
     .in_mode(Mode::Log),
+    Mutant::new(
+        "does not count an attempt whose copy failed",
+        "copy_that_fails_counts_as_an_attempt",
+        "the count of deliveries: expected Some(2); observed Some(1)",
+        Seam::Received(|received, _| received.with_redelivery_count(Some(1))),
+    )
+    .in_mode(Mode::Log),
 ];

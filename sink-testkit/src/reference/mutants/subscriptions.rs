@@ -9,6 +9,7 @@ use super::lifetimes::never_reconnect;
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
 use crate::reference::broker::{Alphabet, MAX_BYTES};
+use crate::reference::mode::Mode;
 use crate::reference::wire::Reply;
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -232,4 +233,50 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "is_last_attempt: expected true; observed false",
         Seam::Received(|received, _| received.with_last_attempt(false)),
     ),
+    Mutant::new(
+        "deduplicates dead letters across groups",
+        "dead_letter_is_stored_for_each_group",
+        "one for each of 2 groups; observed 1",
+        Seam::DeadLetter(|broker, dead, letter| {
+            if broker.stored(dead).iter().all(|it| it.body != letter.body) {
+                broker.put(dead, letter, None);
+            }
+            Settlement::Ack
+        }),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
+        "consumes a message although its dead letter was rejected",
+        "dead_letter_that_is_rejected_keeps_the_original",
+        "dead letters after a rejection: expected 1 messages",
+        Seam::DeadLetter(|broker, dead, letter| {
+            let _ = broker.send(dead, letter);
+            Settlement::Ack
+        }),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
+        "repeats the last attempt while its dead letter is rejected",
+        "dead_letter_that_is_rejected_adds_no_attempt",
+        "observed a spent message",
+        Seam::DeadLetter(|broker, dead, letter| match broker.send(dead, letter) {
+            Ok(_) => Settlement::Ack,
+            Err(_) => Settlement::Retry,
+        }),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
+        "starts at the end again after a restart",
+        "start_at_the_end_applies_only_once",
+        "after a restart: received deliveries: expected 6; observed 0",
+        Seam::Open(|_, broker, settings| broker.skip_to_end(&settings.queue, &settings.group)),
+    )
+    .in_mode(Mode::Log),
+    Mutant::new(
+        "delivers old messages to a group that starts at the end",
+        "start_at_the_end_applies_only_once",
+        "unexpected deliveries: expected 0; observed 2",
+        Seam::Settings(|settings| settings.starts_at_end = false),
+    )
+    .in_mode(Mode::Log),
 ];

@@ -18,7 +18,7 @@ pub(in crate::conformance) use self::step::{Need, not_offered};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::{
-    Capability, Case, Checked, Clock, Failure, FailureKind, FaultKind, Operation,
+    Capability, Case, Checked, Clock, Failure, FailureKind, FaultKind, FaultProxy, Operation,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -55,17 +55,26 @@ async fn concurrent_deliveries_get_their_own_results(context: &Context<'_>) -> C
         steps.push(Step::Outage(Target::Main, Outage::Throttling));
     }
     let result = run_described(context, &steps).await;
-    result.map_err(|failure| {
-        failure.with_note("a Wire for a protocol that responds in order must set Wire::ORDER")
+    result.map_err(|failure| match may_be_overtaken(context, &failure) {
+        true => failure.with_note(
+            "if the server responds in order, check that the fixture's Wire::ORDER is Both",
+        ),
+        false => failure,
     })
+}
+
+/// Whether an injected response that overtook one of the server's could explain this failure.
+fn may_be_overtaken(context: &Context<'_>, failure: &Failure) -> bool {
+    let is_mismatch = matches!(failure.step(), "lost" | "leaked rejection" | "a receipt");
+    let has_injected = context.faults().is_ok_and(|faults| faults.played() > 0);
+    // A fixture with a `Wire` need not expose its proxy.
+    let can_reorder = context.fixture.proxy().is_none_or(FaultProxy::can_reorder);
+    is_mismatch && has_injected && can_reorder
 }
 
 async fn a_write_that_the_broker_rejects_is_not_acknowledged(context: &Context<'_>) -> Checked {
     let destination = context.destination().await?;
-    let probe = context.fixture.set_writable(&destination, true);
-    if !context.of_fixture("accept writes", probe).await? {
-        return Err(Failure::not_applicable("no Fixture::set_writable"));
-    }
+    context.set_writable(&destination, true).await?;
     // The first rejection affects a new sink, and the second affects a connected one.
     run_described(context, &[Step::RejectWrites(Target::Main); 2]).await
 }
