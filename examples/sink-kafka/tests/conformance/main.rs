@@ -54,5 +54,5 @@ fn main() -> ExitCode {
         has_registry_mode: sized(false, true),
     };
     let extra = sized(REGISTRY_CASES.map(registry_case).into(), Vec::new());
-    conformance::main_with(adapter, sized(172, 172), extra)
+    conformance::main_with(adapter, sized(172, 211), extra)
 }
