@@ -100,8 +100,7 @@ pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
         10077 if is_full => (
             LATER,
             "StreamFull",
-            "the stream is full and discards new messages: consume it, raise its limits, or let \
-             it discard old messages",
+            "the stream is full and rejects new messages: consume it, or raise its limits",
         ),
         10077 => (
             Transient,
@@ -173,8 +172,8 @@ pub(crate) fn no_stream(subject: &str) -> SinkError {
 
 /// Classifies the status of a pull that ended abnormally.
 pub(crate) fn pull_rejected(status: u16, description: &str) -> SinkError {
-    let description = description.to_ascii_lowercase();
-    let is_conflict_with = |word: &str| status == 409 && description.contains(word);
+    let lowercase = description.to_ascii_lowercase();
+    let is_conflict_with = |word: &str| status == 409 && lowercase.contains(word);
     let error = if is_conflict_with("consumer deleted") {
         consumer_deleted()
     } else if is_conflict_with("push") || is_conflict_with("maxrequest") {
@@ -182,6 +181,14 @@ pub(crate) fn pull_rejected(status: u16, description: &str) -> SinkError {
             "ConsumerDiffers",
             "the durable consumer is now a push consumer, or has lower pull limits: change \
              durable, or reopen the source",
+        )
+    } else if status == 400 {
+        SinkError::config(
+            "ConsumerDiffers",
+            format!(
+                "the durable consumer rejects the source's pull requests ({description:.200}): \
+                 change the consumer, or change durable"
+            ),
         )
     } else if is_conflict_with("maxwaiting") {
         not_stored(

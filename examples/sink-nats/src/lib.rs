@@ -57,7 +57,7 @@
 //! After `max_attempts` deliveries, the source copies the message to the subject `dead_letter` and
 //! terminates the original. If the copy fails, the original is redelivered. Dropping a message
 //! before its last attempt discards it without a copy; `Received::is_last_attempt` identifies that
-//! attempt.
+//! attempt. Each consumer stores its own copy, even if several share the subject.
 //!
 //! `receive` is cancel safe, because the next call takes over the open pull request and its
 //! messages. Those messages are released after a minute without a call, or when the subscription is
@@ -96,6 +96,7 @@
 //! | `PermissionDenied` | config | Allow the subject that the error names. |
 //! | `ConsumerUnavailable`, `TooManyReceives`, `ReceiveStopped` | transient | Call `receive` again. |
 //! | `MaxAckPending` | transient | Raise the consumer's `max_ack_pending`, or set `max_attempts` so that failing messages are dead-lettered. |
+//! | `MessagesWithheld` | transient | With `until_empty`, messages are pending but none is delivered. Check the consumer's `pause_until` and `replay_policy`. |
 //! | `SubscriptionClosed` | permanent | Open another subscription. |
 //!
 //! ### Permissions
@@ -139,6 +140,9 @@
 //!
 //! ## Limits
 //!
+//! - The sink's diagnosis inspects at most 32 of the streams that match its subject.
+//! - On NATS 2.9, a server restart can look like a deleted consumer. Messages that are being handled
+//!   then fail to settle with `ConsumerNotFound`, and run again. NATS 2.14 is not affected.
 //! - If the sink may not publish to `$JS.API.STREAM.NAMES`, it reports a missing stream as
 //!   `NoResponders`, and its health check reports `not verified`.
 //! - A server that crashes can forget recent acks, even confirmed ones. It then redelivers those
@@ -154,9 +158,11 @@ mod errors;
 mod inbox;
 mod link;
 mod options;
+mod retention;
 mod sink;
 mod source;
 mod stream;
+mod stream_info;
 mod subject;
 
 use dispatch_api::consume::SourcePlugin;

@@ -18,6 +18,7 @@ use crate::connection::Outgoing;
 use crate::errors::no_stream;
 use crate::link::Link;
 use crate::options::SinkOptions;
+use crate::retention::{inspect, interest_warning, limit_warnings};
 use crate::stream;
 use crate::subject::SubjectTemplate;
 
@@ -44,6 +45,28 @@ pub struct NatsPublisher {
     timeout: Duration,
     /// Shared by every sink of the host with the same servers and credentials.
     link: Arc<Link>,
+}
+
+impl NatsPublisher {
+    /// Returns the streams that match the subject, or the status of a check that finds none.
+    async fn streams(&self, deadline: Instant) -> Result<Vec<String>, CheckStatus> {
+        let subject = self.subject.as_str();
+        let tokens = subject.split('.');
+        let tokens = tokens.map(|token| if token.starts_with('{') { "*" } else { token });
+        let filter = tokens.collect::<Vec<_>>().join(".");
+
+        let names = stream::names(&self.link, &filter, subject, deadline).await;
+        Err(match names {
+            Ok(Some(names)) if names.is_empty() => CheckStatus::Failed(no_stream(subject)),
+            Ok(Some(names)) => return Ok(names),
+            Ok(None) => CheckStatus::NotVerified("the list of streams is unreadable".to_owned()),
+            // A user who may publish hooks need not have access to the JetStream API.
+            Err(error) if error.code() == "PermissionDenied" => CheckStatus::NotVerified(
+                "access denied: the user may not publish to $JS.API.STREAM.NAMES".to_owned(),
+            ),
+            Err(error) => CheckStatus::Failed(error),
+        })
+    }
 }
 
 #[async_trait]
@@ -136,25 +159,24 @@ impl Publish for NatsPublisher {
     }
 
     async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
-        self.diagnose(deadline).await.status.into()
+        let status = self.streams(deadline).await.err();
+        status.unwrap_or(CheckStatus::Ok).into()
     }
 
     async fn diagnose(&self, deadline: Instant) -> Diagnosis {
-        let subject = self.subject.as_str();
-        let tokens = subject.split('.');
-        let tokens = tokens.map(|token| if token.starts_with('{') { "*" } else { token });
-        let filter = tokens.collect::<Vec<_>>().join(".");
-        let streams = stream::count(&self.link, &filter, subject, deadline).await;
-        Diagnosis::new(match streams {
-            Ok(Some(0)) => CheckStatus::Failed(no_stream(subject)),
-            Ok(Some(_)) => CheckStatus::Ok,
-            Ok(None) => CheckStatus::NotVerified("the list of streams is unreadable".to_owned()),
-            // A user who may publish hooks need not have access to the JetStream API.
-            Err(error) if error.code() == "PermissionDenied" => CheckStatus::NotVerified(
-                "access denied: the user may not publish to $JS.API.STREAM.NAMES".to_owned(),
-            ),
-            Err(error) => CheckStatus::Failed(error),
-        })
+        let names = match self.streams(deadline).await {
+            Ok(names) => names,
+            Err(status) => return Diagnosis::new(status),
+        };
+
+        let mut diagnosis = Diagnosis::new(CheckStatus::Ok);
+        for stream in inspect(&self.link, &names, deadline).await {
+            let consumers = stream.state.consumer_count;
+            let interest = interest_warning(&stream.config, self.subject.as_str(), consumers);
+            diagnosis.warnings.extend(interest);
+            diagnosis.warnings.extend(limit_warnings(&stream.config));
+        }
+        diagnosis
     }
 
     fn timeout(&self) -> Duration {

@@ -33,8 +33,8 @@ pub(crate) async fn publish(
         // missing stream.
         Err(error) if error.code() == NO_RESPONDERS => {
             let deadline = deadline.min(Instant::now() + LOOKUP_TIMEOUT);
-            match count(link, &message.subject, shown_subject, deadline).await {
-                Ok(Some(0)) => Err(no_stream(shown_subject)),
+            match names(link, &message.subject, shown_subject, deadline).await {
+                Ok(Some(names)) if names.is_empty() => Err(no_stream(shown_subject)),
                 _ => Err(error),
             }
         }
@@ -42,13 +42,13 @@ pub(crate) async fn publish(
     }
 }
 
-/// Counts the streams whose subjects match `filter`. Returns `None` for an unreadable reply.
-pub(crate) async fn count(
+/// Lists the streams whose subjects match `filter`. Returns `None` for an unreadable reply.
+pub(crate) async fn names(
     link: &Arc<Link>,
     filter: &str,
     shown_subject: &str,
     deadline: Instant,
-) -> Result<Option<u64>, SinkError> {
+) -> Result<Option<Vec<String>>, SinkError> {
     let query = json!({ "subject": filter }).to_string();
     let query = Outgoing::new("$JS.API.STREAM.NAMES", query);
     let reply = link
@@ -59,7 +59,11 @@ pub(crate) async fn count(
         Ok(StreamNames {
             error: Some(error), ..
         }) => Err(rejected(&error)),
-        Ok(StreamNames { total, .. }) => Ok(total),
+        Ok(StreamNames { total, streams, .. }) => Ok(if total == Some(0) {
+            Some(Vec::new())
+        } else {
+            streams
+        }),
         Err(_) => Ok(None),
     }
 }
@@ -68,4 +72,5 @@ pub(crate) async fn count(
 struct StreamNames {
     error: Option<ApiError>,
     total: Option<u64>,
+    streams: Option<Vec<String>>,
 }

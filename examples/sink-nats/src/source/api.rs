@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dispatch_api::consume::SourceMeter;
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{HostServices, RateLimitedLog};
 use dispatch_api::{ErrorClass, SinkError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -15,11 +15,12 @@ use super::Settings;
 use super::checkpoint::Checkpoint;
 use super::durable::check_consumer;
 use super::identity::Identity;
-use super::info::{ConsumerInfo, StreamInfo};
+use super::info::ConsumerInfo;
 use crate::connection::Outgoing;
 use crate::errors::{self, ApiError};
 use crate::link::Link;
 use crate::stream;
+use crate::stream_info::StreamInfo;
 
 /// The JetStream error number for a consumer that does not exist.
 const NO_CONSUMER: u32 = 10014;
@@ -44,6 +45,8 @@ pub(crate) struct ConsumerApi {
     pub(super) stream: OnceLock<StreamInfo>,
     /// Shared by all subscriptions of the source.
     pub(super) checkpoint: Arc<Mutex<Option<Checkpoint>>>,
+    /// Limits the warnings about a consumer that has become unsuitable.
+    pub(super) unsuitable: RateLimitedLog,
 }
 
 /// The address to which a message's acknowledgements are sent.
@@ -136,18 +139,29 @@ impl ConsumerApi {
                     ..ConsumerInfo::deserialize(&found).map_err(unexpected)?
                 };
                 self.identity.record_lookup(&info.created, requested_at);
-                // Do not checkpoint a consumer whose configuration the source rejects. Otherwise
-                // the source would restore that configuration after an operator deletes the
-                // consumer.
-                if let Some(stream) = self.stream.get()
-                    && check_consumer(&self.settings, &info.config).is_ok()
-                {
-                    *self.checkpoint() = Some(Checkpoint::new(stream, &info));
-                }
+                self.update_checkpoint(&info);
                 Ok(Some(info))
             }
             Err(api_error) if api_error.err_code == expected_err_code => Ok(None),
             Err(api_error) => Err(self.rejected(&api_error)),
+        }
+    }
+
+    /// Remembers a suitable consumer, and warns if it has become unsuitable. The source must not
+    /// restore an unsuitable configuration after an operator deletes the consumer.
+    fn update_checkpoint(&self, info: &ConsumerInfo) {
+        let Some(stream) = self.stream.get() else {
+            return;
+        };
+        let Err(error) = check_consumer(&self.settings, &info.config) else {
+            *self.checkpoint() = Some(Checkpoint::new(stream, info));
+            return;
+        };
+
+        // If the consumer was never suitable, `open` returns this error.
+        let was_suitable = self.checkpoint().is_some();
+        if was_suitable && self.unsuitable.due().is_some() {
+            tracing::warn!(source = self.settings.name, "{}", error.text());
         }
     }
 
@@ -367,7 +381,7 @@ fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
     }
 }
 
-fn unexpected(error: serde_json::Error) -> SinkError {
+pub(super) fn unexpected(error: serde_json::Error) -> SinkError {
     let text =
         "the response is not from the JetStream API: another subscriber responds on its subject";
     errors::unknown("UnexpectedReply", text).with_source(error)

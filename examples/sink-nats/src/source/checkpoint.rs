@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use super::info::{ConsumerInfo, StreamInfo};
+use super::info::ConsumerInfo;
+use crate::stream_info::StreamInfo;
 
 /// The last known state of a consumer.
 #[derive(Clone, Debug)]

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use dispatch_api::consume::SourceError;
+use serde::Deserialize as _;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::Settings;
-use super::api::{ConsumerApi, nanos};
+use super::api::{ConsumerApi, nanos, unexpected};
+use super::dead_letter::{DeadLetter, Destination};
 use super::durable::{Durable, check_consumer};
-use super::info::{ConsumerConfig, ConsumerInfo, StreamInfo};
+use super::info::{ConsumerConfig, ConsumerInfo};
+use super::{Settings, warnings};
+use crate::stream_info::StreamInfo;
 
 /// The `ack_wait` of a new consumer if `ack_wait_ms` is not set.
 const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
@@ -18,14 +21,24 @@ const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 ///
-/// Returns a `Config` error if the stream is missing, or if the consumer differs from the options
-/// or is unsuitable for a source. Also fails if a request to the server fails.
-pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable, SourceError> {
-    let config = &*api.settings;
+/// Returns a `Config` error, and creates nothing, if the stream is missing, if the consumer differs
+/// from the options or is unsuitable for a source, or if the dead-letter subject is unusable. Also
+/// fails if a request to the server fails.
+pub(super) async fn bind(
+    api: &ConsumerApi,
+    dead_letter: Option<&DeadLetter>,
+) -> Result<Durable, SourceError> {
+    let deadline = api.deadline();
     let stream = api.stream(deadline).await?;
+    let dead_letters = match dead_letter {
+        Some(policy) => Some(policy.destination(api, deadline).await?),
+        None => None,
+    };
+    let dead_letters = dead_letters.as_ref();
+
     let found = match api.consumer(deadline).await? {
         Some(found) => found,
-        None => match create(api, stream, deadline).await? {
+        None => match create(api, stream, dead_letters, deadline).await? {
             Some(created) => created,
             // Another client created the consumer first.
             None => api.consumer(deadline).await?.ok_or_else(|| {
@@ -36,23 +49,37 @@ pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable
             })?,
         },
     };
-    check_consumer(config, &found.config)
+    let durable = check_consumer(&api.settings, &found.config)?;
+    if let Some(destination) = dead_letters {
+        destination.check_unread(&api.settings.stream, &found.config)?;
+    }
+
+    warnings::log(api, &stream.config, &found.config, dead_letters, deadline).await;
+    Ok(durable)
 }
 
 /// Restores the consumer that the source used before, or else creates one from the options.
 async fn create(
     api: &ConsumerApi,
     stream: &StreamInfo,
+    dead_letters: Option<&Destination<'_>>,
     deadline: Instant,
 ) -> Result<Option<ConsumerInfo>, SourceError> {
-    let Some(checkpoint) = api.checkpoint().clone() else {
-        return Ok(api
-            .create(&json!(new_consumer_config(&api.settings)), deadline)
-            .await?);
+    let checkpoint = api.checkpoint().clone();
+    let is_restored = checkpoint.is_some();
+    let config = match checkpoint {
+        Some(checkpoint) => checkpoint.into_config(stream),
+        None => json!(new_consumer_config(&api.settings)),
     };
-    let config = checkpoint.into_config(stream);
+
+    // A consumer left by a refused start would conflict with the corrected options.
+    if let Some(destination) = dead_letters {
+        let planned = ConsumerConfig::deserialize(&config).map_err(unexpected)?;
+        destination.check_unread(&api.settings.stream, &planned)?;
+    }
+
     let created = api.create(&config, deadline).await?;
-    if created.is_some() {
+    if is_restored && created.is_some() {
         tracing::warn!(
             source = api.settings.name,
             start_sequence = config["opt_start_seq"].as_u64().unwrap_or(1),

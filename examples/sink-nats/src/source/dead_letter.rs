@@ -9,8 +9,9 @@ use dispatch_api::consume::{SourceError, SubscriptionPlan};
 use tokio::time::Instant;
 
 use super::api::ConsumerApi;
+use super::info::ConsumerConfig;
 use crate::sink::MESSAGE_ID;
-use crate::subject::{check_publish_subject, filter_matches};
+use crate::subject::check_publish_subject;
 
 /// The dead-letter policy of a subscription.
 #[derive(Clone, Debug)]
@@ -48,20 +49,16 @@ impl DeadLetter {
         }))
     }
 
-    /// Checks that a stream matches the dead-letter subject, and that the consumer would not
-    /// receive the copies. `filters` are the consumer's subject filters; an empty list matches
-    /// every subject.
+    /// Finds the streams that store the dead letters.
     ///
     /// # Errors
     ///
-    /// Returns a `Config` error if either check fails. Also fails if the request to the server
-    /// fails.
-    pub(super) async fn check(
+    /// Returns a `Config` error if there is none. Also fails if the request to the server fails.
+    pub(super) async fn destination(
         &self,
         api: &ConsumerApi,
-        filters: &[String],
         deadline: Instant,
-    ) -> Result<(), SourceError> {
+    ) -> Result<Destination<'_>, SourceError> {
         let subject = &self.subject;
         let streams = api.streams_matching(subject, deadline).await?;
         if streams.is_empty() {
@@ -73,15 +70,30 @@ impl DeadLetter {
                 ),
             ));
         }
+        Ok(Destination { subject, streams })
+    }
+}
 
-        let is_delivered =
-            filters.is_empty() || filters.iter().any(|filter| filter_matches(filter, subject));
-        if streams.contains(&api.settings.stream) && is_delivered {
+/// A dead-letter subject, and the streams that match it.
+pub(super) struct Destination<'a> {
+    pub(super) subject: &'a str,
+    pub(super) streams: Vec<String>,
+}
+
+impl Destination<'_> {
+    /// Checks that a consumer of `stream` does not receive its own dead letters.
+    pub(super) fn check_unread(
+        &self,
+        stream: &str,
+        consumer: &ConsumerConfig,
+    ) -> Result<(), SourceError> {
+        let subject = self.subject;
+        if self.streams.iter().any(|it| it == stream) && consumer.reads(subject) {
             return Err(SourceError::config(
                 "DeadLetterIsSource",
                 format!(
                     "this consumer also reads the dead-letter subject `{subject}`: choose \
-                     another, or set filter_subject"
+                     another, or set filter_subject, also on the consumer if it already exists"
                 ),
             ));
         }

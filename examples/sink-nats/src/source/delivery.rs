@@ -61,8 +61,10 @@ impl NatsDelivery {
     }
 
     async fn copy(&self, subject: &str) -> Result<(), SinkError> {
-        // Include the timestamp, because a recreated stream reuses sequence numbers.
-        let id = format!("{}@{}", self.received.id(), self.origin.stored_at);
+        // Include the timestamp, because a recreated stream reuses sequence numbers, and the
+        // consumer, because a stream deduplicates across all of its subjects.
+        let durable = &self.api.settings.durable;
+        let id = format!("{}@{}/{durable}", self.received.id(), self.origin.stored_at);
         let mut message = Outgoing::new(subject, self.received.body().clone());
         message.headers = headers_of_copy(&self.headers, &id);
         self.api.store(message, self.api.deadline()).await

@@ -16,8 +16,6 @@ pub(super) struct Durable {
     pub(super) ack_wait: Duration,
     pub(super) wait: Duration,
     pub(super) max_batch: usize,
-    /// The consumer's subject filters. An empty list matches every subject.
-    pub(super) filters: Vec<String>,
 }
 
 /// Checks that a consumer meets the source's requirements and matches its options.
@@ -25,8 +23,7 @@ pub(super) fn check_consumer(
     config: &Settings,
     found: &ConsumerConfig,
 ) -> Result<Durable, SourceError> {
-    let mut filters = found.filter_subjects.clone();
-    filters.extend(found.filter_subject.clone().filter(|it| !it.is_empty()));
+    let filters = found.filters();
     // A backoff list replaces `ack_wait` with a separate value for each delivery. Use the shortest.
     let ack_wait = found.backoff.iter().copied().min();
     let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
@@ -70,7 +67,6 @@ pub(super) fn check_consumer(
             ack_wait,
             wait: wait_limit.min(config.wait),
             max_batch: batch_limit.unwrap_or(MAX_BATCH).min(MAX_BATCH),
-            filters,
         });
     };
 

@@ -1,7 +1,9 @@
-//! The server's descriptions of consumers and streams.
+//! The server's description of a consumer.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+use crate::subject::filter_matches;
 
 /// The fields of a consumer's configuration that the source uses. Durations are in nanoseconds.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -26,6 +28,27 @@ pub(super) struct ConsumerConfig {
     pub(super) max_batch: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) max_expires: Option<u64>,
+    #[serde(skip_serializing)]
+    pub(super) headers_only: bool,
+    #[serde(skip_serializing)]
+    pub(super) inactive_threshold: i64,
+}
+
+impl ConsumerConfig {
+    /// Returns the subject filters. An empty list matches every subject.
+    pub(super) fn filters(&self) -> Vec<&str> {
+        let filters = self.filter_subjects.iter().chain(&self.filter_subject);
+        filters
+            .map(String::as_str)
+            .filter(|it| !it.is_empty())
+            .collect()
+    }
+
+    /// Returns whether the consumer delivers its stream's messages of `subject`.
+    pub(super) fn reads(&self, subject: &str) -> bool {
+        let filters = self.filters();
+        filters.is_empty() || filters.iter().any(|filter| filter_matches(filter, subject))
+    }
 }
 
 /// The server's description of a consumer.
@@ -49,25 +72,4 @@ pub(super) struct ConsumerInfo {
 #[serde(default)]
 pub(super) struct Position {
     pub(super) stream_seq: u64,
-}
-
-/// The server's description of a stream.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct StreamInfo {
-    pub(super) created: String,
-    pub(super) config: StreamConfig,
-    pub(super) state: StreamState,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct StreamConfig {
-    pub(super) retention: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct StreamState {
-    pub(super) last_seq: u64,
 }

@@ -11,6 +11,7 @@ mod info;
 mod lease;
 mod origin;
 mod receive;
+mod warnings;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -20,7 +21,7 @@ use async_trait::async_trait;
 use dispatch_api::consume::{
     BuiltSource, Source, SourceError, SourceMeter, Subscription, SubscriptionPlan,
 };
-use dispatch_api::plugin::{HostServices, Problems, read_options};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, read_options};
 use serde_json::Value;
 
 use self::api::{ConsumerApi, STREAM_NOT_FOUND};
@@ -169,13 +170,10 @@ impl Source for NatsSource {
             identity: Identity::default(),
             stream: OnceLock::new(),
             checkpoint: Arc::clone(&self.checkpoint),
+            unsuitable: RateLimitedLog::new(),
         };
 
-        let deadline = api.deadline();
-        let durable = consumer::bind(&api, deadline).await?;
-        if let Some(policy) = &dead_letter {
-            policy.check(&api, &durable.filters, deadline).await?;
-        }
+        let durable = consumer::bind(&api, dead_letter.as_ref()).await?;
 
         let shared = Shared {
             api: Arc::new(api),
@@ -183,6 +181,7 @@ impl Source for NatsSource {
             durable,
             in_flight: Arc::default(),
             is_batch_run: false.into(),
+            withheld_after: Mutex::default(),
         };
         Ok(Arc::new(NatsSubscription::new(shared)?))
     }

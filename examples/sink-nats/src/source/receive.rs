@@ -17,6 +17,7 @@ use super::api::{ConsumerApi, ReplyTo};
 use super::dead_letter::DeadLetter;
 use super::delivery::NatsDelivery;
 use super::durable::Durable;
+use super::info::ConsumerInfo;
 use super::lease::ExtendedLease;
 use super::origin::Origin;
 use crate::errors;
@@ -55,6 +56,8 @@ pub(super) struct Shared {
     /// Whether this is a *batch run*, in which the caller stops once the queue is empty. Such a
     /// caller is recognized by its call to `limit_wait`.
     pub(super) is_batch_run: AtomicBool,
+    /// The last delivered stream sequence when a pull was last empty despite pending messages.
+    pub(super) withheld_after: Mutex<Option<u64>>,
 }
 
 #[async_trait]
@@ -96,7 +99,10 @@ impl Shared {
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
 
         if pulled.is_ok() && arrived.is_empty() {
-            pulled = self.confirm_empty().await;
+            match self.confirm_empty().await {
+                Ok(polled) => return Ok(polled),
+                Err(error) => pulled = Err(error),
+            }
         }
         if let Err(error) = pulled {
             self.api.meter.receive_failed(error.code());
@@ -107,7 +113,6 @@ impl Shared {
             }
         }
 
-        let is_empty = arrived.is_empty();
         let (exhausted, deliverable): (Vec<_>, Vec<_>) = arrived
             .into_iter()
             .partition(|delivery| delivery.origin.delivered > delivery.max_attempts());
@@ -119,24 +124,33 @@ impl Shared {
 
         self.api.meter.received(deliverable.len(), "");
         let boxed = |delivery| Box::new(delivery) as Box<dyn Delivery>;
-        Ok(match is_empty {
-            true => Polled::Empty,
-            false => Polled::Messages(deliverable.into_iter().map(boxed).collect()),
-        })
+        Ok(Polled::Messages(
+            deliverable.into_iter().map(boxed).collect(),
+        ))
     }
 
-    /// Checks that an empty pull means that no message is due. At `max_ack_pending`, the server
-    /// withholds new messages and lets the pull expire.
+    /// Checks that an empty pull means that no message is pending. The server also lets a pull
+    /// expire at `max_ack_pending`, during a pause, and between messages that it replays.
     ///
     /// Withheld messages are an error only in a batch run, which would otherwise end too early. In
     /// any other run, other subscribers may simply be busy.
-    async fn confirm_empty(&self) -> Result<(), SinkError> {
+    async fn confirm_empty(&self) -> Result<Polled, SinkError> {
         static WITHHELD: RateLimitedLog = RateLimitedLog::new();
         let info = self.api.consumer(self.api.deadline()).await?;
         let info = info.ok_or_else(errors::consumer_deleted)?;
         let (limit, withheld) = (info.config.max_ack_pending.unwrap_or(0), info.num_pending);
-        if withheld == 0 || limit <= 0 || info.num_ack_pending < limit {
-            return Ok(());
+        if withheld == 0 {
+            return Ok(Polled::Empty);
+        }
+
+        // A subscriber with deliveries in flight receives again after it has settled them.
+        let would_end =
+            self.is_batch_run.load(Ordering::Relaxed) && Arc::strong_count(&self.in_flight) == 1;
+        if limit <= 0 || info.num_ack_pending < limit {
+            return match would_end {
+                true => self.repeat_unless_stalled(&info),
+                false => Ok(Polled::Empty),
+            };
         }
 
         let error = errors::not_stored(
@@ -147,14 +161,35 @@ impl Shared {
                  subscribers are busy, raise that limit or set max_attempts"
             ),
         );
-        // A subscriber with deliveries in flight makes room by settling them.
-        if self.is_batch_run.load(Ordering::Relaxed) && Arc::strong_count(&self.in_flight) == 1 {
+        if would_end {
             return Err(error);
         }
         if let Some(count) = WITHHELD.due() {
             tracing::warn!(source = self.api.settings.name, count, "{}", error.text());
         }
-        Ok(())
+        Ok(Polled::Empty)
+    }
+
+    /// Asks for another pull, because the pending messages may have arrived just after the last one.
+    /// Fails if the consumer has delivered nothing since the previous call.
+    fn repeat_unless_stalled(&self, info: &ConsumerInfo) -> Result<Polled, SinkError> {
+        let position = info.delivered.stream_seq;
+        let mut previous = self
+            .withheld_after
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if previous.replace(position) != Some(position) {
+            return Ok(Polled::Messages(Vec::new()));
+        }
+
+        Err(errors::not_stored(
+            "MessagesWithheld",
+            format!(
+                "the consumer withholds its messages ({} pending): check its pause_until and \
+                 replay_policy",
+                info.num_pending
+            ),
+        ))
     }
 
     /// Dead-letters a message that has exceeded `max_attempts`. If that fails, the server

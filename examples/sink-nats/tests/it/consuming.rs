@@ -446,13 +446,15 @@ async fn an_unsuitable_consumer_is_rejected() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_filter_outside_of_the_stream_is_a_config_error() {
+async fn a_filter_that_the_server_refuses_is_a_config_error() {
     let server = NatsServer::start("");
-    server.create_stream().await;
-    let outside = open(&server, |options| {
-        options.filter_subject = Some("other.>".to_owned());
+    let stream = server.create_stream_with(|it| it.retention = stream::RetentionPolicy::WorkQueue);
+    stream.await.create_consumer(filtered()).await.unwrap();
+    let overlapping = open(&server, |options| {
+        options.durable = Some("second".to_owned());
+        options.filter_subject = Some("hooks.acme".to_owned());
     });
-    let error = outside.await.unwrap_err();
+    let error = overlapping.await.unwrap_err();
     assert_eq!(parts(&error), ("config", "ConsumerRefused"), "{error}");
 }
 
@@ -553,4 +555,37 @@ async fn a_message_behind_bad_ones_is_reached_and_a_short_stop_costs_it_one_atte
     assert_eq!((report.retried, report.abandoned), (20, 1));
     let again = next(&open(&server, |_| ()).await.unwrap()).await;
     assert_eq!(again.received().redelivery_count(), Some(2));
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_refused_start_leaves_no_consumer_behind() {
+    let server = NatsServer::start("");
+    let mut stream = server.create_stream().await;
+    for (subject, code) in [
+        ("hooks.dead", "DeadLetterIsSource"),
+        ("nobodys", "DeadLetterMissing"),
+    ] {
+        let source = source(&server, |_| {}).max_attempts(1).dead_letter(subject);
+        assert_eq!(source.open().await.unwrap_err().code(), code);
+        assert_eq!(
+            stream.info().await.unwrap().state.consumer_count,
+            0,
+            "{code}"
+        );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn the_filter_of_an_existing_or_restored_consumer_can_exclude_the_dead_letters() {
+    let server = NatsServer::start("");
+    let stream = server.create_stream().await;
+    stream.create_consumer(filtered()).await.unwrap();
+    let source = source(&server, |_| {});
+    for _ in 0..2 {
+        let source = source.clone().max_attempts(1).dead_letter("hooks.dead");
+        source.open().await.unwrap();
+        stream.delete_consumer("worker").await.unwrap();
+    }
 }

@@ -14,10 +14,14 @@ mod connection;
 mod consuming;
 mod fake;
 mod fan_out;
+mod permissions;
 mod pipelining;
 mod plugin;
 mod refusals;
+mod settings;
 mod support;
+#[path = "../../../../sink-testkit/tests/shared/size.rs"]
+mod test_size;
 mod tls;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
