@@ -257,6 +257,10 @@ stage_examples() {
     scripts/boto3.sh
 }
 
+stage_current_nats() {
+    PATH=$PWD/.integration/nats:$PATH scripts/with_nats.sh scripts/run_tests.py 'sink-nats/*' -- --include-ignored
+}
+
 stage_kafka() {
     scripts/with_kafka.sh .ci/stage.sh on_kafka
 }
