@@ -1,6 +1,5 @@
 //! The librdkafka consumer, a member of a consumer group.
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use super::Settings;
 use super::ends::Ends;
 use super::offsets::Offsets;
+use super::partitions::{list, partitions};
 use super::topic_id::TopicIds;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
@@ -324,19 +324,6 @@ impl Member {
             self.was_missing.store(true, Ordering::Relaxed);
         }
     }
-}
-
-fn partitions(list: &TopicPartitionList) -> BTreeSet<i32> {
-    let elements = list.elements();
-    elements.iter().map(|element| element.partition()).collect()
-}
-
-pub(super) fn list(topic: &str, partitions: &BTreeSet<i32>) -> TopicPartitionList {
-    let mut list = TopicPartitionList::with_capacity(partitions.len());
-    for partition in partitions {
-        list.add_partition(topic, *partition);
-    }
-    list
 }
 
 /// The state shared by a subscription and its client's callbacks.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::Offset;
-use rdkafka::consumer::{Consumer as _, StreamConsumer};
+use rdkafka::consumer::{Consumer as _, ConsumerContext, StreamConsumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 
-use super::client::{Context, list};
+use super::partitions::list;
 
 /// The ends of the partitions that had no committed offset when the source opened.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct Ends(BTreeMap<i32, i64>);
 impl Ends {
     /// Reads the ends, and blocks until the brokers respond.
     pub(super) fn read(
-        consumer: &StreamConsumer<Context>,
+        consumer: &StreamConsumer<impl ConsumerContext + 'static>,
         topic: &str,
         timeout: Duration,
     ) -> KafkaResult<Self> {

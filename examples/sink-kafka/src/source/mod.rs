@@ -7,6 +7,7 @@ mod dead_letter;
 mod delivery;
 mod ends;
 mod offsets;
+mod partitions;
 mod receive;
 mod record;
 mod topic_id;
