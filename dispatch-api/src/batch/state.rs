@@ -14,7 +14,7 @@ use super::feedback::Feedback;
 use super::queue::{Batch, Next, Queue, Reserved};
 use super::reply::Answer;
 use super::settings::BatchSettings;
-use crate::contract::departure::{Departure, RoundTrip};
+use crate::contract::departure::{Departure, RoundTrip, recalled};
 use crate::contract::error::{Outcome, SinkError};
 use crate::support::runtime::{Mutex, MutexGuard, RuntimeId};
 
@@ -191,6 +191,19 @@ impl<E> State<E> {
         let requests = self.requests.iter().filter(|request| selects(request));
         let sent = requests.flat_map(|request| &request.callers);
         sent.chain(unsent).any(|caller| caller.waits_on(runtime))
+    }
+
+    /// Recalls the queued entries whose routes no longer lead here.
+    pub(super) fn rescue(&mut self) {
+        let is_stranded = |slot: &Slot<E>| {
+            slot.caller
+                .departure
+                .as_ref()
+                .is_some_and(Departure::rescue)
+        };
+        for slot in self.queue.take_waiting(is_stranded) {
+            slot.caller.answer(Err(recalled()));
+        }
     }
 
     /// Fails the requests of a runtime with `BatcherStopped`.

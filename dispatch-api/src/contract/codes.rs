@@ -19,7 +19,8 @@ pub(crate) enum CodeKind {
     /// With `Transient`, a batcher lowers its adaptive limit. If the error is `lasting`, a sender
     /// reports the previous attempt's error instead.
     TimedOut,
-    /// The delivery must wait for an earlier one. A sender prefers to report another sink's error.
+    /// The delivery must wait for an earlier one, or follow a swap.
+    /// A sender prefers to report another sink's error.
     Recalled,
     /// With `Permanent`, the message is sent again with a claim-check reference. A `Publish` first
     /// gets it again without optional attributes.

@@ -2,19 +2,22 @@
 //! part of an attempt.
 //!
 //! A delivery *departs* when the sink sends its request. Until then, a dispatcher or a sender can
-//! *recall* the delivery by closing the delivery's gate.
+//! *recall* the delivery by closing the delivery's gate. A delivery is also recalled if it is
+//! *stranded*: its sink has left its route, and that sink's latest request has failed.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::contract::codes::{CodeKind, is_deferral};
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
 
 /// A flag that the deliveries of one sink and tenant, or of one group, share. It holds the number
-/// of the last delivery that may still depart. A sender numbers its deliveries from 1.
+/// of the last delivery that may still depart. A sender numbers its deliveries from 1. A
+/// dispatcher's deliveries come after every number, except for [`REPEATED`] ones.
 ///
 /// A gate never reopens, so a delivery cannot overtake an earlier one that was recalled.
 #[derive(Clone, Debug)]
@@ -45,6 +48,33 @@ impl Gate {
     fn is_closed_to(&self, number: u64) -> bool {
         number > self.0.load(Ordering::SeqCst)
     }
+}
+
+/// The number of a dispatcher's delivery that a wrapper has queued again after its first request.
+const REPEATED: u64 = 1;
+
+/// Whether the latest request to a routed sink has failed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SinkHealth(Arc<AtomicBool>);
+
+impl SinkHealth {
+    pub(crate) fn record<T>(&self, result: Result<T, &SinkError>) {
+        let has_failed = result.is_err();
+        if has_failed != self.is_failing() && result.err().is_none_or(concerns_sink) {
+            self.0.store(has_failed, Ordering::Relaxed);
+        }
+    }
+
+    fn is_failing(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether other deliveries to the same sink would probably fail too.
+pub(crate) fn concerns_sink(error: &SinkError) -> bool {
+    error.class() != ErrorClass::Permanent
+        && !is_deferral(error.code())
+        && CodeKind::of(error.code()) != CodeKind::Recalled
 }
 
 /// The time in which a sender's send must finish.
@@ -122,7 +152,24 @@ pub struct Departure {
 #[derive(Debug)]
 struct Shared {
     owner: Owner,
-    stage: Mutex<Stage>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug)]
+struct Progress {
+    stage: Stage,
+    route: Route,
+}
+
+/// What a swap can do to a delivery.
+#[derive(Debug)]
+enum Route {
+    Current,
+    /// The sink has left the route. It may still send the delivery while it is healthy.
+    Left(SinkHealth),
+    Stranded,
+    /// The delivery has departed. A swap does not recall it, even from a wrapper's fallback queue.
+    Taken,
 }
 
 #[derive(Debug)]
@@ -150,9 +197,12 @@ impl Departure {
     }
 
     fn of(owner: Owner) -> Self {
-        let stage = Mutex::new(Stage::Direct);
+        let progress = Mutex::new(Progress {
+            stage: Stage::Direct,
+            route: Route::Current,
+        });
         Self {
-            shared: Arc::new(Shared { owner, stage }),
+            shared: Arc::new(Shared { owner, progress }),
             deadline: None,
         }
     }
@@ -172,12 +222,40 @@ impl Departure {
     pub fn depart_under(&self, limit: Option<BatchLimit>, now: Instant) -> bool {
         // The gate is read under the lock, so a delivery that is seen as `Queued` after its gate
         // has closed can never depart.
-        let mut stage = self.lock();
-        let is_open = !self.is_barred(*stage);
+        let mut progress = self.lock();
+        self.strand_if(&mut progress, SinkHealth::is_failing);
+        let is_open = !self.is_barred(&progress);
         if is_open {
-            *stage = Stage::Departed(now, limit);
+            progress.stage = Stage::Departed(now, limit);
+            progress.route = Route::Taken;
         }
         is_open
+    }
+
+    /// Records that the sink with this health has left the delivery's route.
+    pub(crate) fn leave_route(&self, health: &SinkHealth) {
+        let mut progress = self.lock();
+        if let Route::Current = progress.route {
+            progress.route = Route::Left(health.clone());
+        }
+    }
+
+    /// Recalls the delivery if its sink has left its route, and returns whether it has. A queue calls
+    /// this after a failed request, so that the delivery need not wait for its turn.
+    pub(crate) fn rescue(&self) -> bool {
+        self.strand_if(&mut self.lock(), |_| true)
+    }
+
+    fn strand_if(&self, progress: &mut Progress, is_failing: impl Fn(&SinkHealth) -> bool) -> bool {
+        if matches!(&progress.route, Route::Left(health) if is_failing(health)) {
+            progress.route = Route::Stranded;
+            // Later deliveries must not overtake this one if the sink recovers.
+            match &self.shared.owner {
+                Owner::Dispatcher(gate) => gate.close_after(REPEATED),
+                Owner::Sender { .. } => self.recall_queued(),
+            }
+        }
+        matches!(progress.route, Route::Stranded)
     }
 
     /// Recalls the queued deliveries of the same sink and tenant. Call this method when this
@@ -212,15 +290,18 @@ impl Departure {
     }
 
     pub(crate) fn is_recalled(&self) -> bool {
-        let stage = self.stage();
-        stage == Stage::Queued && self.is_barred(stage)
+        let progress = self.lock();
+        progress.stage == Stage::Queued && self.is_barred(&progress)
     }
 
-    fn is_barred(&self, stage: Stage) -> bool {
-        match &self.shared.owner {
-            Owner::Dispatcher(gate) => gate.is_closed(),
-            Owner::Sender { number, gates, .. } => {
-                !self.is_repeated(stage) && gates.iter().any(|gate| gate.is_closed_to(*number))
+    fn is_barred(&self, progress: &Progress) -> bool {
+        match (&self.shared.owner, &progress.route) {
+            (_, Route::Stranded) => true,
+            (Owner::Dispatcher(gate), Route::Taken) => gate.is_closed_to(REPEATED),
+            (Owner::Dispatcher(gate), _) => gate.is_closed(),
+            (Owner::Sender { .. }, Route::Taken) => false,
+            (Owner::Sender { number, gates, .. }, _) => {
+                gates.iter().any(|gate| gate.is_closed_to(*number))
             }
         }
     }
@@ -243,9 +324,9 @@ impl Departure {
 
     /// Marks the delivery as queued, and returns the handle for the sink.
     pub(crate) fn queued(&self, deadline: Option<Instant>) -> Self {
-        let mut stage = self.lock();
-        if !self.is_repeated(*stage) {
-            *stage = Stage::Queued;
+        let mut progress = self.lock();
+        if !self.is_repeated(progress.stage) {
+            progress.stage = Stage::Queued;
         }
         Self {
             shared: Arc::clone(&self.shared),
@@ -254,12 +335,12 @@ impl Departure {
     }
 
     pub(crate) fn stage(&self) -> Stage {
-        *self.lock()
+        self.lock().stage
     }
 
-    fn lock(&self) -> MutexGuard<'_, Stage> {
+    fn lock(&self) -> MutexGuard<'_, Progress> {
         self.shared
-            .stage
+            .progress
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

@@ -72,8 +72,9 @@ use crate::contract::receipt::Receipt;
 /// - If that returns a [`Departure`](crate::Departure), the sink calls
 ///   [`depart`](crate::Departure::depart) just before the request.
 /// - If `depart` returns `false`, the caller has *recalled* the delivery, so that it cannot overtake
-///   the retry of an earlier one. The sink does not send it, and returns `Transient` with outcome
-///   `NotStored` and code `Recalled`. The caller delivers it again, without counting an attempt.
+///   the retry of an earlier one, or because its route has changed. The sink does not send it, and
+///   returns `Transient` with outcome `NotStored` and code `Recalled`.
+///   The caller delivers it again, without counting an attempt.
 /// - The caller runs no timer for a queued delivery, so the sink must keep its queue moving. If it
 ///   declares `max_queued_total`, it must end a sender's delivery at the deadline.
 /// - After a throttle, the sink calls [`recall_queued`](crate::Departure::recall_queued) before its

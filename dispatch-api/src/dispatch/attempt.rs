@@ -5,7 +5,7 @@
 //! order. A request *departs* when the sink sends it, which can be long after the call if the sink
 //! has a queue of its own.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::num::NonZeroU32;
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Environment {
                 }
                 sleep_until(until).await;
             }
-            std::future::pending::<()>().await;
+            pending::<()>().await;
         };
         tokio::select! {
             biased;
@@ -124,6 +124,8 @@ pub(super) struct Attempt {
     /// The suffix that makes the deduplication id specific to this sink, if one is needed.
     pub(super) sink_mark: Option<Fingerprint>,
     pub(super) gate: Gate,
+    /// Whether the delivery goes to this sink even if the sink is not on its route.
+    pub(super) is_directed: bool,
 }
 
 impl Attempt {
@@ -221,6 +223,14 @@ impl Attempt {
             .await
         });
 
+        let following_route = async {
+            if !self.is_directed {
+                self.routes.until_off_route(&self.sink, envelope).await;
+                departure.leave_route(self.sink.health());
+            }
+            pending().await
+        };
+
         // The future is pinned here so that an interrupted delivery stays in the sink's queue until
         // the gate is closed. Otherwise a later delivery could overtake it.
         tokio::pin!(delivering);
@@ -229,6 +239,7 @@ impl Attempt {
             result = &mut delivering => Some(result),
             () = expired(&departure, limit) => Some(Err(timed_out(Outcome::Unknown))),
             () = self.environment.interrupted() => None,
+            never = following_route => never,
         };
 
         // A process that was suspended past its lease sees errors that are not the sink's fault.
@@ -238,6 +249,9 @@ impl Attempt {
             None => self.gate.close(),
             Some(Err(error)) => self.sink.note_if_closed(error),
             Some(Ok(_)) => {}
+        }
+        if let Some(result) = &result {
+            self.sink.health().record(result.as_ref());
         }
         self.classify(result, departure.stage(), called)
     }

@@ -260,6 +260,11 @@ impl<'a, O: Outbox> Driver<'a, O> {
                     None => claim.strict.remove(&sink),
                 };
             }
+            if !claim.moves_backlogs {
+                let has_left =
+                    |sink: &str, tenant: &str| snapshot.has_vacated(claimed_with, sink, tenant);
+                self.executor.scheduler.vacate(has_left);
+            }
             *claimed_with = Arc::clone(snapshot);
         }
 

@@ -243,6 +243,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 forward_headers: target.forward_headers,
                 ordering_key,
                 gate,
+                is_directed: delivery.is_directed,
             };
             self.attempts.spawn(async move {
                 let sink = attempt.sink.named.clone();

@@ -37,8 +37,9 @@ use crate::contract::sink::Sink;
 /// # Recalled deliveries
 ///
 /// `inner` returns a transient error with the code `Recalled` if a message must wait for an earlier
-/// one, for example after a failed request to a FIFO queue. The message was not sent, and the caller
-/// delivers it again. Return this error at once and unchanged, and do not count it as a failure.
+/// one, for example after a failed request to a FIFO queue, or if its tenant has left a failing sink.
+/// The message was not sent, and the caller delivers it again. Return this error at once and
+/// unchanged, and do not count it as a failure.
 ///
 /// An interceptor that treats it like any other error loses no message, but has these effects:
 ///

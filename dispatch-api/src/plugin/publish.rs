@@ -343,9 +343,8 @@ impl<P: Publish> ManagedSink<P> {
             // A body that is stored in the claim check is not part of the message, so it takes no
             // room in the window.
             let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
-            return window
-                .admit(bytes, self.send_queued(envelope, &ctx, departure))
-                .await;
+            let send = self.send_queued(envelope, &ctx, &departure);
+            return window.admit(bytes, &departure, send).await;
         }
         let deadline = ctx.deadline_within(self.publish.timeout())?;
         self.send(envelope, &ctx, deadline).await
@@ -395,7 +394,7 @@ impl<P: Publish> ManagedSink<P> {
         &self,
         envelope: &Envelope,
         ctx: &DeliveryContext,
-        departure: Departure,
+        departure: &Departure,
     ) -> Result<Receipt, SinkError> {
         let now = Instant::now();
         if !departure.depart(now) {

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::runtime::Handle;
 
 use super::succession::Succession;
-use super::{NamedSink, Routed, Selection, SinkGuard, TenantRoutes};
+use super::{NamedSink, Routed, Selection, SinkGuard, TenantRoutes, unselected};
 use crate::contract::drain::InFlightGuard;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, SinkError};
@@ -112,6 +112,10 @@ impl TenantRoutes {
             }
         };
 
+        if routed.sinks.is_empty() && receipts.is_empty() {
+            unselected::check(&self.table.load(), hook, &routed, &self.unselected);
+        }
+
         // Two sinks of a route can have the same name. If either of them failed, discard the
         // receipt under that name, so that the name does not count as delivered.
         receipts.retain(|name, _| !errors.contains_key(name));
@@ -123,13 +127,6 @@ impl TenantRoutes {
             receipts,
             errors,
         })
-    }
-
-    /// Whether the sink is on the hook's route, whatever its filter selects.
-    pub(crate) fn is_on_route(&self, sink: &NamedSink, hook: &Envelope) -> bool {
-        let is_same = |it: &NamedSink| Arc::ptr_eq(&it.slot.sink, &sink.slot.sink);
-        let selection = self.take(hook.source_id(), hook.tenant_id(), is_same);
-        selection.is_some_and(|it| !it.sinks.is_empty())
     }
 
     /// Applies the filters and holds the selected sinks, both on the same version of the routes.

@@ -31,6 +31,10 @@ impl NamedSink {
     /// that expands it, such as an address or a role, the result is a
     /// [template](NamedSink::per_tenant).
     ///
+    /// A filter does not read a message's attributes: see
+    /// [`Outgoing::event_type`](crate::Outgoing::event_type). Placeholders such as `${NAME}` are not
+    /// expanded.
+    ///
     /// # Errors
     ///
     /// [`BuildError`] if the kind is missing or unknown, or with every problem of the options.

@@ -16,6 +16,7 @@ mod options;
 mod outline;
 mod per_tenant;
 mod plan;
+mod rescue;
 mod select;
 mod shards;
 mod sink;
@@ -26,12 +27,13 @@ mod swap;
 pub(crate) mod table;
 mod target;
 pub(crate) mod telemetry;
+mod unselected;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 pub(crate) use self::direct::Attempt;
@@ -58,7 +60,7 @@ use crate::contract::message::headers::HeaderForwarding;
 use crate::contract::retry::RetryPolicy;
 use crate::field::Field;
 use crate::plugin::registry::SinkKey;
-use crate::plugin::shown;
+use crate::plugin::{RateLimitedLog, shown};
 pub use crate::support::rate_limit::RateLimit;
 use crate::support::watchdog::Watchdog;
 
@@ -73,6 +75,9 @@ pub struct TenantRoutes {
     /// snapshot is derived from the current one.
     swapping: Mutex<OpenSinks>,
     swapped: watch::Sender<()>,
+    /// Wakes the deliveries after a swap, in order. A `watch` channel would wake them at random.
+    rerouted: Notify,
+    unselected: RateLimitedLog,
     meters: Mutex<Meters>,
     pub(crate) succession: Arc<Succession>,
     /// Watches the calls of `deliver` and its variants.
@@ -90,6 +95,8 @@ impl TenantRoutes {
             table: ArcSwap::from_pointee(staged.routes),
             swapping: Mutex::new(staged.opened),
             swapped: watch::Sender::new(()),
+            rerouted: Notify::new(),
+            unselected: RateLimitedLog::new(),
             meters: Mutex::default(),
             succession: Arc::default(),
             watchdog: Arc::default(),
@@ -281,6 +288,10 @@ impl TenantRoutes {
     /// Deliveries in flight finish on the sink that they hold, and later ones use the new sinks.
     /// Buffered deliveries are flushed ([`crate::Sink::flush`]).
     ///
+    /// - If a request to the old sink fails, the tenant's deliveries that a
+    ///   [`Sender`](crate::Sender) or a [`Dispatcher`](crate::dispatch::Dispatcher) has queued
+    ///   there go to the new sinks instead. A message whose request had already left may be stored
+    ///   at both destinations.
     /// - The sink that you pass is the one that is used. A running sink stands in for it only if a
     ///   registry built both from equal options and clones of the same services, or if you gave
     ///   [`NamedSink::per_tenant`] the same key for both.
@@ -346,6 +357,7 @@ impl TenantRoutes {
     fn publish(&self, routes: RouteSnapshot) {
         self.table.store(Arc::new(routes));
         self.swapped.send_replace(());
+        self.rerouted.notify_waiters();
     }
 }
 

@@ -10,6 +10,7 @@ use super::DeliveryOptions;
 use super::per_tenant::{Held, PerTenant, Unbuilt};
 use super::slot::Slot;
 use crate::contract::codes::CodeKind;
+use crate::contract::departure::SinkHealth;
 use crate::contract::drain::InFlightGuard;
 use crate::contract::error::SinkError;
 use crate::contract::guarantees::Ordering;
@@ -250,6 +251,10 @@ impl SinkGuard {
         if CodeKind::of(error.code()) == CodeKind::Closed && !self.is_per_tenant() {
             self.named.slot.lifetime.mark_closed();
         }
+    }
+
+    pub(crate) fn health(&self) -> &SinkHealth {
+        &self.named.slot.health
     }
 
     pub(crate) fn options(&self) -> &DeliveryOptions {

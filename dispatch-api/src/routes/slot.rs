@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use super::lifetime::{Lifetime, Use};
 use super::per_tenant::PerTenant;
 use super::shards::hash_of;
+use crate::contract::departure::SinkHealth;
 use crate::contract::guarantees::Ordering;
 use crate::contract::sink::Sink;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, Rebuild, SinkKey};
@@ -19,6 +20,7 @@ pub(super) struct Slot {
     pub(super) identity: Identity,
     pub(super) sink: Arc<dyn Sink>,
     pub(super) lifetime: Lifetime,
+    pub(super) health: SinkHealth,
     /// The ordering of a template's instances, if it is known.
     pub(super) instance_ordering: OnceLock<Ordering>,
     origin: Origin,
@@ -50,6 +52,7 @@ impl Slot {
             key,
             identity,
             lifetime: Lifetime::of(&sink),
+            health: SinkHealth::default(),
             sink,
             instance_ordering: OnceLock::new(),
             origin,

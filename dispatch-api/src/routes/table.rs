@@ -164,7 +164,8 @@ impl RouteTable {
 
     /// Declares a tenant that uses its sources' sinks. If the tenant had sinks of its own, their
     /// backlog moves to the sources' sinks. In contrast, the backlog of a tenant that the table
-    /// omits is dead-lettered.
+    /// omits is dead-lettered. A [`Sender`](crate::Sender::for_routes) has no backlog, and treats
+    /// both tenants alike.
     #[must_use]
     pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.tenants

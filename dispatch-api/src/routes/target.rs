@@ -86,7 +86,7 @@ impl RouteSnapshot {
         }
     }
 
-    fn sinks_on_route(&self, hook: &Envelope) -> &[NamedSink] {
+    pub(super) fn sinks_on_route(&self, hook: &Envelope) -> &[NamedSink] {
         self.find_route(hook.source_id(), hook.tenant_id())
             .map_or(&[], |route| route.sinks)
     }

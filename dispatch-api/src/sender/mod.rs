@@ -115,10 +115,16 @@ impl Sender {
     /// Creates a sender that delivers each message to the sinks of its
     /// [tenant](Outgoing::tenant), or else to those of `source`.
     ///
-    /// Every attempt uses the current routes, so a retry follows a swap. A send succeeds when every
-    /// sink whose filter selects the message has stored it, even if no sink is selected. The send
+    /// A send succeeds when every sink whose filter selects the message has stored it. The send
     /// returns the receipt of the sink whose name sorts first. A retry skips the sinks that have
-    /// succeeded.
+    /// succeeded. **A send that no filter selects succeeds, and stores nothing.** It logs a warning,
+    /// at most once a minute, if a filter reads an [event type](Outgoing::event_type) or a header
+    /// that the message lacks.
+    ///
+    /// Retries, and sends that wait at a failing sink, follow a [swap](TenantRoutes::swap_tenant).
+    /// If the new table omits their tenant, they go to the sinks of `source`, as new sends do. To
+    /// fail them with `NoRoute` instead, declare the tenant
+    /// [without sinks](crate::routes::RouteTable::with_tenant).
     ///
     /// Of a sink's [`DeliveryOptions`](crate::routes::DeliveryOptions), only a fixed `concurrency`
     /// applies.

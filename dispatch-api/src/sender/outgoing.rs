@@ -44,6 +44,7 @@ use crate::support::encoding::Fingerprint;
 pub struct Outgoing {
     body: Body,
     tenant: Option<String>,
+    event_type: Option<String>,
     additions: Additions,
 }
 
@@ -90,6 +91,7 @@ impl Outgoing {
                 content_type,
             },
             tenant: None,
+            event_type: None,
             additions: Additions::default(),
         }
     }
@@ -140,6 +142,16 @@ impl Outgoing {
         self
     }
 
+    /// Sets the event type, which a route's [filters](crate::filter::Filter) can select. They do not
+    /// read attributes. For a filter on a header, convert an [`Envelope`] that has the header.
+    ///
+    /// A plain SQS sink does not send the event type, so also set an attribute if its consumers need
+    /// one.
+    pub fn event_type(mut self, event_type: impl Into<String>) -> Self {
+        self.event_type = Some(event_type.into());
+        self
+    }
+
     /// Returns the envelope, and the context of its first attempt.
     pub(super) fn into_delivery(
         self,
@@ -158,6 +170,10 @@ impl Outgoing {
         if let Some(tenant) = self.tenant {
             envelope = envelope.with_tenant(tenant);
         }
+        if let Some(event_type) = self.event_type {
+            envelope = envelope.with_event_type(event_type);
+        }
+
         let mut additions = self.additions;
         // An invalid id stays as it is, so that the send rejects it.
         if let (Some(tenant), Some(id)) = (envelope.tenant_id(), &mut additions.deduplication_id)
@@ -175,6 +191,7 @@ impl From<Envelope> for Outgoing {
         Self {
             body: Body::Hook(envelope),
             tenant: None,
+            event_type: None,
             additions: Additions::default(),
         }
     }

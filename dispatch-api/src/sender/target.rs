@@ -1,15 +1,18 @@
 //! One attempt of a send, at a sink or at the sinks of a route.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use smallvec::{SmallVec, smallvec};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
+use crate::batch::Answer;
 use crate::contract::codes::CodeKind;
-use crate::contract::departure::{Departure, Gates, TimeLimit};
+use crate::contract::departure::{Departure, Gates, TimeLimit, recalled};
 use crate::contract::drain::InFlightGuard;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{Outcome, SinkError};
@@ -74,7 +77,8 @@ struct Routed<'a> {
 pub(super) enum Attempted {
     Stored(Receipt),
     Failed(SinkError),
-    /// The message must wait for an earlier one of its group. This does not count as an attempt.
+    /// The message must wait for an earlier one of its group, or its route has changed. This does
+    /// not count as an attempt.
     Recalled,
 }
 
@@ -206,8 +210,7 @@ async fn attempt_routed(
     gates: Gates,
     sending: &mut Sending,
 ) -> Attempted {
-    let Routed { routes, attempt } = routed;
-    let (turn, hook, time) = (Arc::new(turn), attempt.hook(), sending.time);
+    let (attempt, turn, time) = (&routed.attempt, Arc::new(turn), sending.time);
     let mut deliveries = Vec::new();
     for ((sink, mut ctx), to) in attempt
         .remaining(&sending.ctx)
@@ -217,13 +220,10 @@ async fn attempt_routed(
         ctx.departure = to.capacity.departure(turn.number, gates.clone(), time);
         let turn = Arc::clone(&turn);
         deliveries.push(async move {
+            let Some(result) = routed.deliver(sink, &to.capacity, &ctx, turn, &time).await else {
+                return ((sink.name(), Err(recalled())), false);
+            };
             let departure = ctx.departure.as_ref();
-            let deliver = || routes.succession.deliver(sink, hook, &ctx);
-            let hold_turn = move || turn.hold();
-            let result = to
-                .capacity
-                .attempt(hold_turn, &time, departure, deliver)
-                .await;
             let has_failed = result.as_ref().is_err_and(|it| !is_recall(it, departure));
             ((sink.name(), result), has_failed)
         });
@@ -242,6 +242,46 @@ async fn attempt_routed(
     }
     sending.may_be_stored |= error.outcome() == Outcome::Unknown;
     Attempted::Recalled
+}
+
+impl Routed<'_> {
+    /// Makes one delivery. Returns `None` if the sink leaves the route before it has capacity.
+    async fn deliver(
+        &self,
+        sink: &SinkGuard,
+        capacity: &SinkCapacity,
+        ctx: &DeliveryContext,
+        turn: Arc<Turn<'_>>,
+        time: &TimeLimit,
+    ) -> Option<Answer> {
+        let (hook, departure) = (self.attempt.hook(), ctx.departure.as_ref());
+        let (is_at_sink, own_turn) = (&AtomicBool::new(false), Arc::downgrade(&turn));
+        let hold_turn = move || {
+            is_at_sink.store(false, Relaxed);
+            turn.hold();
+        };
+        let deliver = || {
+            is_at_sink.store(true, Relaxed);
+            self.routes.succession.deliver(sink, hook, ctx)
+        };
+
+        let off_route = pin!(self.routes.until_off_route(sink, hook));
+        let attempt = pin!(capacity.attempt(hold_turn, time, departure, deliver));
+        let result = match select(off_route, attempt).await {
+            Either::Right((result, _)) => result,
+            Either::Left(((), attempt)) if is_at_sink.load(Relaxed) => {
+                departure.inspect(|it| it.leave_route(sink.health()));
+                attempt.await
+            }
+            Either::Left(_) => {
+                own_turn.upgrade()?.keep();
+                return None;
+            }
+        };
+
+        sink.health().record(result.as_ref());
+        Some(result)
+    }
 }
 
 /// An interceptor can replace the sink's error, so its code does not identify a recall.

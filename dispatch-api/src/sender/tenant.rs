@@ -101,6 +101,7 @@ pub(super) struct Turn<'a> {
     tenant: &'a Tenant,
     pub(super) number: u64,
     is_held: AtomicBool,
+    is_kept: AtomicBool,
 }
 
 impl Tenant {
@@ -167,6 +168,7 @@ impl<'a> Membership<'a> {
             tenant: self.tenant,
             number: self.number,
             is_held: AtomicBool::new(is_held),
+            is_kept: AtomicBool::new(false),
         }
     }
 }
@@ -219,11 +221,17 @@ impl Turn<'_> {
             lock(&self.tenant.0).hold(self.number);
         }
     }
+
+    /// Holds back later sends until this send's next attempt has started.
+    pub(super) fn keep(&self) {
+        self.hold();
+        self.is_kept.store(true, Relaxed);
+    }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        if *self.is_held.get_mut() {
+        if *self.is_held.get_mut() && !*self.is_kept.get_mut() {
             let mut state = lock(&self.tenant.0);
             state.for_lanes(self.number, |_, lane| _ = lane.waiting.remove(&self.number));
             state.wake_next(self.number);

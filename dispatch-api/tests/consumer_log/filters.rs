@@ -1,10 +1,11 @@
-//! The warning about a value that a filter cannot compare.
+//! The warnings about a value that a filter cannot compare or find.
 
 use dispatch_api::field::{Field, Fields};
 use dispatch_api::filter::Filter;
-use dispatch_api::routes::Routed;
-use dispatch_api::{Envelope, EnvelopeId};
+use dispatch_api::routes::{RouteTable, Routed, TenantRoutes};
+use dispatch_api::{Envelope, EnvelopeId, Outgoing, Sender};
 use serde_json::{Value, json};
+use sink_testkit::doubles::RecordingSink;
 use tokio::time::advance;
 
 use crate::CapturedLog;
@@ -134,4 +135,39 @@ async fn each_field_of_a_source_is_logged_once_a_minute_up_to_a_limit() {
         selects(&source.to_string(), &filter, BODY);
     }
     assert_eq!(log.count("WARN"), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_discarded_send_is_logged_if_it_lacks_a_field_that_a_filter_reads() {
+    for (field, event_type, stored, warnings) in [
+        ("event_type", Some("paid"), 2, 0),
+        ("event_type", Some("refunded"), 0, 0),
+        ("event_type", None, 0, 1),
+        ("header.kind", Some("paid"), 0, 1),
+        ("json.kind", None, 0, 0),
+    ] {
+        let (log, _guard) = CapturedLog::capture();
+        let sink = RecordingSink::new();
+        let filtered = sink
+            .named("main")
+            .with_filter(Filter::parse(&json!({field: "paid"})).unwrap());
+        let table = RouteTable::new().with_source("shop", [filtered], Default::default());
+        let sender = Sender::for_routes(TenantRoutes::new(table), "shop");
+        let mut message = Outgoing::json(&json!({}))
+            .unwrap()
+            .attribute("kind", "paid");
+        if let Some(event_type) = event_type {
+            message = message.event_type(event_type);
+        }
+
+        sender.send(message.clone()).await.unwrap();
+        sender.send(message).await.unwrap();
+
+        assert_eq!(sink.hooks().len(), stored, "{field}");
+        assert_eq!(
+            log.count(&format!("field=\"{field}\"")),
+            warnings,
+            "{field}"
+        );
+    }
 }

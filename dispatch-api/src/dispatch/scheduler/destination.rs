@@ -41,6 +41,8 @@ pub(super) struct Destination<T> {
     pub(super) lanes: BTreeMap<Arc<str>, Lane<T>>,
     /// The lanes that may need another window than the default. Each claim visits only these.
     pub(super) active: BTreeSet<Arc<str>>,
+    /// The lanes that have had no job since their tenants left the sink.
+    pub(super) vacated: BTreeSet<Arc<str>>,
     pub(super) outage: Outage,
     pub(super) limiter: Limiter,
     pub(super) slots: Slots,
@@ -101,6 +103,7 @@ impl<T> Destination<T> {
         Self {
             lanes: BTreeMap::new(),
             active: BTreeSet::new(),
+            vacated: BTreeSet::new(),
             outage: Outage::new(now),
             limiter: Limiter::new(now),
             slots: Slots::default(),
@@ -150,6 +153,7 @@ impl<T> Destination<T> {
         self.limiter.configure(limits, now);
         self.yardstick.ceiling = limits.timeout / OVERDUE_FACTOR;
         let tenant = Arc::clone(&job.tenant);
+        self.vacated.remove(&tenant);
         self.lane(&tenant, now).push(job, released);
         self.update_turn(&tenant, now);
     }
@@ -595,6 +599,11 @@ impl<T> Destination<T> {
         if is_open {
             self.narrow_to_probes(windows, now);
         }
+        for tenant in &self.vacated {
+            if self.lanes.get(tenant).is_some_and(Lane::is_settled) {
+                windows.open(tenant);
+            }
+        }
         !self.active.is_empty() || is_open
     }
 
@@ -626,6 +635,8 @@ impl<T> Destination<T> {
             !lane.is_expired(is_slow, now)
                 || (!lane.health.is_working() && (is_down || are_claims_scarce))
         });
+
+        self.vacated.retain(|it| self.lanes.contains_key(it));
 
         let healthy = self.lanes.values().filter(|lane| lane.health.is_working());
         let best_latency = healthy.filter_map(|lane| lane.latency).min();

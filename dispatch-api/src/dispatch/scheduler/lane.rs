@@ -393,10 +393,12 @@ impl<T> Lane<T> {
 
     /// Whether the lane has no jobs, and nothing prevents it from claiming some.
     pub(super) fn is_at_rest(&self, now: Instant) -> bool {
-        self.is_idle()
-            && !self.is_rewinding
-            && !self.breaker.is_open()
-            && self.blocked_until(now).is_none()
+        self.is_settled() && !self.breaker.is_open() && self.blocked_until(now).is_none()
+    }
+
+    /// Whether all of the lane's jobs have ended or are back in the outbox.
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_idle() && !self.is_rewinding
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -431,6 +431,21 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// Releases the waiting jobs of the tenants that have left a sink, and lets claims read their
+    /// backlogs whatever the state of that sink. Claiming such a delivery moves it to its new route.
+    pub(super) fn vacate(&mut self, has_left: impl Fn(&str, &str) -> bool) {
+        for (id, destination) in &mut self.destinations {
+            for (tenant, lane) in &mut destination.lanes {
+                if has_left(&id.sink, tenant) {
+                    destination.vacated.insert(Arc::clone(tenant));
+                    if !lane.is_idle() {
+                        lane.rewind(&mut self.released);
+                    }
+                }
+            }
+        }
+    }
+
     /// Releases every job that has not started.
     pub(super) fn release_queued(&mut self) {
         for destination in self.destinations.values_mut() {

@@ -70,6 +70,19 @@ impl Windows {
         *self.tenants.get(tenant).unwrap_or(&self.default)
     }
 
+    /// Gives one lane the window of a healthy sink, even if all others are closed.
+    pub(super) fn open(&mut self, tenant: &Arc<str>) {
+        // A default size of zero closes the whole sink, so the lack of probes closes the others.
+        if self.default.size == 0 {
+            self.default = Window {
+                probe: Some(Probe::Fresh),
+                ..Window::of(1)
+            };
+        }
+        let window = Window::of(self.default.size.max(PREFETCH));
+        self.tenants.insert(Arc::clone(tenant), window);
+    }
+
     pub(in crate::dispatch) fn probes_left(&self, window: Window) -> Option<usize> {
         window.probe.map(|probe| match probe {
             Probe::Fresh => self.fresh_probes,

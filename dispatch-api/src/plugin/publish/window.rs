@@ -6,8 +6,12 @@
 use std::future::poll_fn;
 use std::pin::pin;
 
-use tokio::sync::{Mutex, Semaphore};
+use futures_util::future::{Either, select};
+use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::task::coop::unconstrained;
+
+use crate::contract::departure::{Departure, concerns_sink, recalled};
+use crate::contract::error::SinkError;
 
 /// The maximum total size of the bodies in flight. The limit is large enough to sustain 100 MB/s at
 /// 20 ms of latency, and small enough that a 10 Mbit/s link sends a full window, after encoding, in
@@ -20,6 +24,8 @@ pub(super) struct ByteWindow {
     turn: Mutex<()>,
     /// Has one permit for each byte of the window that no message in flight occupies.
     bytes: Semaphore,
+    /// Wakes the waiting deliveries after a failed send, so that those of a moved tenant can leave.
+    failed: Notify,
 }
 
 impl ByteWindow {
@@ -27,6 +33,7 @@ impl ByteWindow {
         Self {
             turn: Mutex::new(()),
             bytes: Semaphore::new(MAX_BYTES as usize),
+            failed: Notify::new(),
         }
     }
 
@@ -35,17 +42,39 @@ impl ByteWindow {
     ///
     /// Concurrent calls start their `send` futures in the order in which the calls themselves were
     /// first polled.
-    pub(super) async fn admit<T>(&self, bytes: usize, send: impl Future<Output = T>) -> T {
-        let mut turn = Some(unconstrained(self.turn.lock()).await);
+    pub(super) async fn admit<T>(
+        &self,
+        bytes: usize,
+        departure: &Departure,
+        send: impl Future<Output = Result<T, SinkError>>,
+    ) -> Result<T, SinkError> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_BYTES);
-        // Acquiring the permits cannot fail, because the semaphore is never closed.
-        let _permit = self.bytes.acquire_many(bytes).await;
+        let room = async {
+            let turn = unconstrained(self.turn.lock()).await;
+            // Acquiring the permits cannot fail, because the semaphore is never closed.
+            (Some(turn), self.bytes.acquire_many(bytes).await)
+        };
+        let stranded = async {
+            self.failed.notified().await;
+            while !departure.rescue() {
+                self.failed.notified().await;
+            }
+        };
+        let (mut turn, _permit) = match select(pin!(stranded), pin!(room)).await {
+            Either::Left(_) => return Err(recalled()),
+            Either::Right((room, _)) => room,
+        };
+
         let mut send = pin!(send);
-        poll_fn(|cx| {
+        let result = poll_fn(|cx| {
             let poll = send.as_mut().poll(cx);
             drop(turn.take());
             poll
         })
-        .await
+        .await;
+        if result.as_ref().is_err_and(concerns_sink) {
+            self.failed.notify_waiters();
+        }
+        result
     }
 }

@@ -252,3 +252,15 @@ async fn buffering_is_bounded_if_a_source_keeps_delivering_a_blocked_group() {
         (20, 19, 1)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_is_retried_in_place_lets_no_later_one_overtake() {
+    let subscription = Scripted::copies([
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a1", A), ("a3", A)]),
+        Step::ReturnsAfter(2 * SECOND, vec![]),
+        Step::Returns(vec![("a1", A), ("a2", A), ("a3", A)]),
+    ]);
+    let (begun, _) = retry_a1_once(&subscription).await;
+    assert_eq!(begun, ["a1", "a1", "a2", "a3"]);
+}

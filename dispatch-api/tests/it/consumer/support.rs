@@ -56,6 +56,7 @@ enum Kind {
     OrderedBatches,
     Single,
     Log,
+    Copies,
 }
 
 #[derive(Clone)]
@@ -106,6 +107,11 @@ impl Scripted {
     /// Ordered without group locks, like a log-based broker.
     pub(crate) fn log(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Log, steps)
+    }
+
+    /// Like [`Scripted::log`], but a retried message goes behind the rest of its group.
+    pub(crate) fn copies(steps: impl IntoIterator<Item = Step>) -> Self {
+        Self::new(Kind::Copies, steps)
     }
 
     pub(crate) fn push(&self, step: Step) {
@@ -198,12 +204,16 @@ impl Subscription for Scripted {
     fn is_ordered(&self) -> bool {
         matches!(
             self.0.kind,
-            Kind::Ordered | Kind::OrderedBatches | Kind::Single | Kind::Log
+            Kind::Ordered | Kind::OrderedBatches | Kind::Single | Kind::Log | Kind::Copies
         )
     }
 
     fn locks_groups(&self) -> bool {
-        self.0.kind != Kind::Log
+        !matches!(self.0.kind, Kind::Log | Kind::Copies)
+    }
+
+    fn retries_as_copies(&self) -> bool {
+        self.0.kind == Kind::Copies
     }
 
     fn receives_singly(&self) -> bool {

@@ -5,6 +5,7 @@ mod load;
 mod order;
 mod polling;
 mod queue;
+mod rescue;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

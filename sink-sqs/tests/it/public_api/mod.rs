@@ -16,6 +16,8 @@
 //!    and is stored at most once in each FIFO queue.
 //! 8. Cancelling, dropping or partly settling a batch of `receive` or `receive_once` deletes
 //!    exactly the acknowledged messages, wastes no attempt, and keeps each FIFO group's order.
+//! 9. A swap away from a silent, refusing or throttled queue fails no waiting message, sends no more
+//!    of them there, and moves no other tenant. This part of a seed runs in simulated time.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
@@ -24,6 +26,8 @@ mod consumer;
 mod consuming;
 mod handle;
 mod ledger;
+#[cfg(target_os = "linux")]
+mod rescue;
 mod runtimes;
 mod sending;
 mod sinks;
@@ -86,6 +90,9 @@ fn every_seed_keeps_the_rules() {
 }
 
 fn run(seed: u64, trace: &mut Vec<String>) {
+    #[cfg(target_os = "linux")]
+    rescue::run_drawn(seed, trace);
+
     let of_server = multi_thread();
     let server = of_server.block_on(SqsServer::start()).unwrap();
     let mut runtimes = Runtimes::new();

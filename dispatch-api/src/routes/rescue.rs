@@ -1,0 +1,51 @@
+//! Notices that a swap has taken a sink off the route of a waiting delivery.
+
+use std::sync::Arc;
+
+use super::history::find;
+use super::{NamedSink, RouteSnapshot, SinkGuard, TenantRoutes};
+use crate::contract::envelope::Envelope;
+
+impl TenantRoutes {
+    /// Whether the sink is on the hook's route, whatever its filter selects.
+    pub(crate) fn is_on_route(&self, sink: &NamedSink, hook: &Envelope) -> bool {
+        self.table.load().is_on_route(sink, hook)
+    }
+
+    /// Waits until the sink is no longer on the hook's route. Draining the routes does not end the
+    /// wait, because the hook then has no other sink. Cancel safe.
+    pub(crate) async fn until_off_route(&self, sink: &SinkGuard, hook: &Envelope) {
+        let has_left = || {
+            let table = self.table.load();
+            table.serial != sink.serial
+                && !table.is_drained
+                && !table.is_on_route(&sink.named, hook)
+        };
+
+        loop {
+            let rerouted = self.rerouted.notified();
+            if has_left() {
+                return;
+            }
+            rerouted.await;
+        }
+    }
+}
+
+impl RouteSnapshot {
+    fn is_on_route(&self, sink: &NamedSink, hook: &Envelope) -> bool {
+        let mut sinks = self.sinks_on_route(hook).iter();
+        sinks.any(|it| Arc::ptr_eq(&it.slot.sink, &sink.slot.sink))
+    }
+
+    /// Whether a route of the tenant has lost this sink since `earlier`, while other routes keep it.
+    pub(crate) fn has_vacated(&self, earlier: &Self, sink: &str, tenant: &str) -> bool {
+        let leads_to_sink = |routes: &Self, source: &str| {
+            let route = routes.find_route(source, Some(tenant).filter(|it| !it.is_empty()));
+            route.is_some_and(|route| find(route.sinks, sink).is_some())
+        };
+        let has_lost =
+            |source: &String| leads_to_sink(earlier, source) && !leads_to_sink(self, source);
+        self.has_sink(sink) && earlier.sources_of(tenant).any(has_lost)
+    }
+}
