@@ -2,11 +2,14 @@
 //!
 //! It has no storage: it responds with 204 once the tenant's queue has stored a hook, and otherwise
 //! with 503, so that the sender retries. It does not authenticate requests.
+//!
+//! SIGHUP reloads the sinks and tenants from the configuration file.
 
+mod config;
+mod routing;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,102 +19,106 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use axum::routing::{post, put};
+use axum::routing::{get, post, put};
 use dispatch_api::consume::{
     BuiltSource, Consumer, ConsumerSettings, Received, SourceRegistry, Stop,
 };
-use dispatch_api::message::{HeaderField, HeaderForwarding};
-use dispatch_api::plugin::{HostServices, Registry};
-use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
+use dispatch_api::message::HeaderField;
+use dispatch_api::plugin::HostServices;
 use dispatch_api::{ErrorClass, Sender};
 use sink_sqs as _; // links the plugin
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
-const SOURCE: &str = "webhooks";
+use crate::config::Config;
+use crate::routing::{DRAIN_TIMEOUT, Routing, SOURCE, check};
+
 /// Senders commonly wait for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Config {
-    listen: String,
-    default_sink: String,
-    sinks: BTreeMap<String, toml::Table>,
-    consumer: toml::Table,
-}
 
 struct App {
     services: HostServices,
-    sinks: BTreeMap<String, NamedSink>,
-    routes: Arc<TenantRoutes>,
+    routing: Routing,
     sender: Sender,
+}
+
+impl App {
+    fn new(config: Config) -> Result<Self> {
+        let services = HostServices::new();
+        let routing = Routing::new(config, services.clone())?;
+        let routes = Arc::clone(&routing.routes);
+        let sender = Sender::for_routes(routes, SOURCE).timeout(REQUEST_TIMEOUT);
+        Ok(Self {
+            services,
+            routing,
+            sender,
+        })
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().init();
+    let hangup = signal(SignalKind::hangup())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+
     let path = std::env::args().nth(1).context("usage: small-host FILE")?;
-    let text = std::fs::read_to_string(&path).context(path.clone())?;
-    let config: Config = toml::from_str(&text).context(path)?;
+    let config = Config::read(&path)?;
+    let app = Arc::new(App::new(config.clone())?);
     let listener = TcpListener::bind(&config.listen).await.context("listen")?;
     tracing::info!("listening on {}", listener.local_addr()?);
 
-    let (stop, mut terminate) = (Stop::new(), signal(SignalKind::terminate())?);
-    let running = run(config, listener, stop.clone());
+    let (stop, consumer) = (Stop::new(), config.consumer.clone());
+    let running = run(Arc::clone(&app), consumer, listener, stop.clone());
     tokio::spawn(async move {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
+            () = reload_on(hangup, &path, &config, &app.routing) => {}
         }
         stop.by(Instant::now() + DRAIN_TIMEOUT);
     });
     running.await
 }
 
-/// Serves and consumes until `stop`, and then finishes the work in flight.
-async fn run(config: Config, listener: TcpListener, stop: Stop) -> Result<()> {
-    let (registry, services) = (Registry::linked()?, HostServices::new());
-    let mut sinks = BTreeMap::new();
-    for (name, table) in config.sinks {
-        let sink = NamedSink::from_table(&*name, &table, &registry, &services);
-        sinks.insert(name.clone(), sink.context(format!("sinks.{name}"))?);
+async fn reload_on(mut signal: Signal, path: &str, initial: &Config, routing: &Routing) {
+    while signal.recv().await.is_some() {
+        let reloading = async {
+            let config = Config::read(path)?;
+            if config.listen != initial.listen || config.consumer != initial.consumer {
+                tracing::warn!("a change to `listen` or `consumer` needs a restart");
+            }
+            routing.reload(config).await
+        };
+
+        match reloading.await {
+            Ok(()) => tracing::info!("reloaded {path}"),
+            Err(error) => tracing::error!("the routes are unchanged: {error:#}"),
+        }
     }
-    let queue = BuiltSource::from_table(&config.consumer, &SourceRegistry::linked()?, &services);
+}
+
+/// Serves and consumes until `stop`, and then finishes the work in flight.
+async fn run(
+    app: Arc<App>,
+    consumer: toml::Table,
+    listener: TcpListener,
+    stop: Stop,
+) -> Result<()> {
+    let queue = BuiltSource::from_table(&consumer, &SourceRegistry::linked()?, &app.services);
     let queue = queue.context("consumer")?;
-    let app = Arc::new(App::new(services, sinks, &config.default_sink)?);
 
     tokio::try_join!(serve(app, listener, stop.clone()), consume(queue, stop))?;
     Ok(())
-}
-
-impl App {
-    fn new(
-        services: HostServices,
-        sinks: BTreeMap<String, NamedSink>,
-        default: &str,
-    ) -> Result<Self> {
-        let default = sinks.get(default).context("default_sink: no such sink")?;
-        let table =
-            RouteTable::new().with_source(SOURCE, [default.clone()], HeaderForwarding::Default);
-        let routes = Arc::new(TenantRoutes::new(table));
-        let sender = Sender::for_routes(Arc::clone(&routes), SOURCE).timeout(REQUEST_TIMEOUT);
-        Ok(Self {
-            services,
-            sinks,
-            routes,
-            sender,
-        })
-    }
 }
 
 async fn serve(app: Arc<App>, listener: TcpListener, stop: Stop) -> Result<()> {
     let router = Router::new()
         .route("/webhooks/{tenant}", post(accept))
         .route("/tenants/{tenant}/sink/{name}", put(swap))
+        .route("/health", get(health))
         .with_state(Arc::clone(&app));
     let requested = stop.clone();
     let server = axum::serve(listener, router)
@@ -121,7 +128,7 @@ async fn serve(app: Arc<App>, listener: TcpListener, stop: Stop) -> Result<()> {
         () = stop.deadline_passed() => {}
     }
     let deadline = stop.deadline().unwrap_or_else(Instant::now);
-    app.routes.drain(deadline).await;
+    app.routing.routes.drain(deadline).await;
     Ok(())
 }
 
@@ -152,14 +159,20 @@ async fn swap(
     State(app): State<Arc<App>>,
     Path((tenant, name)): Path<(String, String)>,
 ) -> StatusCode {
-    let Some(sink) = app.sinks.get(&name) else {
-        return StatusCode::NOT_FOUND;
-    };
-    let (sinks, deadline) = (Some(vec![sink.clone()]), Instant::now() + DRAIN_TIMEOUT);
-    let report = app.routes.swap_tenant(&tenant, sinks, deadline).await;
-    match report.rejected.is_empty() {
-        true => StatusCode::NO_CONTENT,
-        false => StatusCode::CONFLICT,
+    match app.routing.move_tenant(tenant, name).await {
+        Ok(true) => StatusCode::NO_CONTENT,
+        Ok(false) => StatusCode::NOT_FOUND,
+        // The routes have logged the cause.
+        Err(_) => StatusCode::CONFLICT,
+    }
+}
+
+/// Checks the sinks in use. Use it for monitoring, and not as a liveness probe: one tenant's
+/// destination can fail it.
+async fn health(State(app): State<Arc<App>>) -> (StatusCode, String) {
+    match check(&app.routing.routes.sinks()).await {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }
 }
 

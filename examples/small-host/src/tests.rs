@@ -13,7 +13,12 @@ use tokio::time::sleep;
 use self::wait::{HANG_TIMEOUT, until};
 use super::*;
 
+const FILE: &str = include_str!("../host.toml");
+const ASSIGNMENT: &str = "initech = \"premium\"";
+
 struct Service {
+    app: Arc<App>,
+    file: String,
     sqs: SqsServer,
     url: String,
     client: reqwest::Client,
@@ -24,13 +29,15 @@ struct Service {
 impl Service {
     async fn start() -> Self {
         let sqs = SqsServer::start().await.unwrap();
-        for queue in ["shared", "premium", "dead"] {
+        for queue in ["shared", "premium", "spare", "dead"] {
             sqs.create_queue(queue, []).await.unwrap();
         }
-        let config = include_str!("../host.toml")
+        let file = FILE
             .replace("http://127.0.0.1:9324", &sqs.endpoint())
             .replace("region =", "timeout_ms = 30000\nregion =")
             .replace("max_attempts = 5", "max_attempts = 2");
+        let config = Config::parse(&file).unwrap();
+        let app = Arc::new(App::new(config.clone()).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stop = Stop::new();
         Self {
@@ -38,11 +45,14 @@ impl Service {
             url: format!("http://{}", listener.local_addr().unwrap()),
             client: reqwest::Client::builder().no_proxy().build().unwrap(),
             task: tokio::spawn(run(
-                toml::from_str(&config).unwrap(),
+                Arc::clone(&app),
+                config.consumer,
                 listener,
                 stop.clone(),
             )),
             stop,
+            app,
+            file,
         }
     }
 
@@ -54,6 +64,31 @@ impl Service {
     async fn swap(&self, tenant: &str, sink: &str) -> StatusCode {
         let url = format!("{}/tenants/{tenant}/sink/{sink}", self.url);
         self.client.put(url).send().await.unwrap().status()
+    }
+
+    /// Reloads the original file with these replacements.
+    async fn reload(&self, edits: &[(&str, &str)]) -> Result<()> {
+        let mut file = self.file.clone();
+        for (old, new) in edits {
+            assert!(file.contains(old), "{old}");
+            file = file.replace(old, new);
+        }
+        self.app.routing.reload(Config::parse(&file)?).await
+    }
+
+    /// Posts a hook, and returns the queue that it was sent to.
+    async fn queue_of(&self, tenant: &str) -> &'static str {
+        let before = ["premium", "spare"].map(|queue| (queue, self.len(queue)));
+        assert_eq!(self.post(tenant).await, 204);
+
+        // The consumer empties the shared queue.
+        let grown = before.iter().find(|(queue, len)| self.len(queue) > *len);
+        grown.map_or("shared", |(queue, _)| queue)
+    }
+
+    async fn health(&self) -> reqwest::Response {
+        let url = format!("{}/health", self.url);
+        self.client.get(url).send().await.unwrap()
     }
 
     fn len(&self, queue: &str) -> usize {
@@ -74,6 +109,94 @@ async fn a_swap_moves_one_tenant_and_can_be_repeated() {
 }
 
 #[tokio::test]
+async fn a_reload_applies_tenants_sinks_and_the_default() {
+    let service = Service::start().await;
+    assert_eq!(service.queue_of("initech").await, "premium");
+
+    for (edit, acme, initech) in [
+        (("initech", "acme"), "premium", "shared"),
+        (("/premium", "/spare"), "shared", "spare"),
+        (("[tenants]\n", "# "), "shared", "shared"),
+        (("= \"shared", "= \"premium"), "premium", "premium"),
+    ] {
+        service.reload(&[edit]).await.unwrap();
+        assert_eq!(service.queue_of("acme").await, acme, "{edit:?}");
+        assert_eq!(service.queue_of("initech").await, initech, "{edit:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_moved_tenant_stays_at_its_sink_unless_the_file_assigns_it() {
+    let service = Service::start().await;
+    assert_eq!(service.swap("acme", "premium").await, 204);
+
+    for (edit, queue) in [
+        ((ASSIGNMENT, ""), "premium"),
+        (("/premium", "/spare"), "spare"),
+        ((ASSIGNMENT, "acme = 'shared'"), "shared"),
+        ((ASSIGNMENT, ""), "shared"),
+    ] {
+        service.reload(&[edit]).await.unwrap();
+        assert_eq!(service.queue_of("acme").await, queue, "{edit:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_bad_edit_changes_nothing_and_is_explained() {
+    let service = Service::start().await;
+    assert_eq!(service.swap("acme", "premium").await, 204);
+
+    for (edit, reason) in [
+        (("key = \"test\"", "key = \"hunter2"), "line 15: "),
+        (("[tenants]", "[tenant]"), "unknown field `tenant`"),
+        (("\"sqs\"", "'sns'"), "sns"),
+        (("= \"shared", "= \"typo"), "default_sink: no such sink"),
+        (("= \"premium", "= \"typo"), "tenants.globex: no such sink"),
+        (("/premium", "/missing"), "sinks.premium: "),
+        (("premium", "missing"), "sinks.missing: "),
+        (("premium", "spare"), "moved tenant \"acme\""),
+    ] {
+        let error = service.reload(&[("initech", "globex"), edit]).await;
+        let error = format!("{:#}", error.unwrap_err());
+        assert!(error.contains(reason), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
+
+        assert_eq!(service.queue_of("acme").await, "premium", "{edit:?}");
+        assert_eq!(service.queue_of("globex").await, "shared", "{edit:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_inconclusive_check_passes() {
+    let service = Service::start().await;
+    let template = ("/premium", "/{tenant_id}");
+    service
+        .reload(&[template, ("initech", "spare")])
+        .await
+        .unwrap();
+
+    assert_eq!(service.queue_of("spare").await, "spare");
+    assert_eq!(service.health().await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_broken_sink_fails_the_health_check_until_a_reload_moves_its_tenants() {
+    let service = Service::start().await;
+    assert_eq!(service.health().await.status(), 200);
+
+    let queue = json!({"QueueUrl": service.sqs.queue_url("premium")});
+    let deleted = service.sqs.call(Operation::DeleteQueue, queue).await;
+    deleted.unwrap();
+    let health = service.health().await;
+    assert_eq!(health.status(), 503);
+    assert!(health.text().await.unwrap().starts_with("sinks.premium: "));
+
+    service.reload(&[(ASSIGNMENT, "")]).await.unwrap();
+    assert_eq!(service.health().await.status(), 200);
+    assert_eq!(service.post("initech").await, 204);
+}
+
+#[tokio::test]
 async fn the_consumer_deletes_hooks_and_dead_letters_other_messages() {
     let service = Service::start().await;
     let foreign = json!({"QueueUrl": service.sqs.queue_url("shared"), "MessageBody": "foreign"});
@@ -82,6 +205,13 @@ async fn the_consumer_deletes_hooks_and_dead_letters_other_messages() {
         .call(Operation::SendMessage, foreign)
         .await
         .unwrap();
+    until("the foreign message is dead", async || {
+        // Skips the pause between its attempts.
+        service.sqs.end_holds("shared").unwrap();
+        service.len("dead") == 1
+    })
+    .await;
+
     assert_eq!(service.post("acme").await, 204);
     until("the queue is consumed", async || service.len("shared") == 0).await;
     let dead = service.sqs.messages("dead").unwrap();
@@ -116,8 +246,9 @@ async fn the_status_says_whether_the_hook_is_stored_after_retries() {
     ] {
         let sink = RecordingSink::new();
         errors.into_iter().for_each(|error| sink.fail_next(error));
-        let sinks = BTreeMap::from([("main".to_owned(), sink.named("main"))]);
-        let app = App::new(HostServices::new(), sinks, "main").unwrap();
+        let app = App::new(Config::parse(FILE).unwrap()).unwrap();
+        let (routes, sinks) = (&app.routing.routes, Some(vec![sink.named("main")]));
+        routes.swap_tenant("acme", sinks, Instant::now()).await;
         let (app, tenant) = (State(Arc::new(app)), Path("acme".to_owned()));
         assert_eq!(
             accept(app, tenant, HeaderMap::new(), Bytes::new()).await,
@@ -130,7 +261,7 @@ async fn the_status_says_whether_the_hook_is_stored_after_retries() {
 #[test]
 fn the_library_guide_quotes_this_program() {
     let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
-    let program = words(include_str!("main.rs"));
+    let program = words(concat!(include_str!("main.rs"), include_str!("routing.rs")));
     let guide = include_str!("../../../docs/library.md");
     let blocks = Vec::from_iter(guide.split("```rs\n").skip(1));
     assert!(!blocks.is_empty());
