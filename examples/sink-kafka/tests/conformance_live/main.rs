@@ -23,6 +23,7 @@ mod listener;
 #[path = "../conformance/producing.rs"]
 mod producing;
 mod settings;
+mod swaps;
 #[path = "../conformance/topics.rs"]
 mod topics;
 #[path = "../conformance/wire.rs"]
@@ -42,8 +43,8 @@ use crate::topics::Topics;
 
 const PLAINTEXT: &str = "plaintext";
 const SASL_SSL: &str = "sasl-ssl";
-const MIN_SINK_CASES: usize = 34;
-const MIN_SOURCE_CASES: usize = 27;
+const MIN_SINK_CASES: usize = 35;
+const MIN_SOURCE_CASES: usize = 30;
 
 struct Live {
     topics: Arc<Topics>,
@@ -106,6 +107,7 @@ fn main() -> ExitCode {
     };
     if adapter.unavailable().is_none() {
         let mut trials = clients::trials(&topics, adapter.secure.as_ref());
+        trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));
         if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {
             return topics.gone_after(ExitCode::FAILURE);
