@@ -113,6 +113,12 @@ impl Gate {
         gate
     }
 
+    /// A gate without routes, which takes every sink's id for its name.
+    #[cfg(test)]
+    pub(crate) fn unrouted(claim: Claim<Key>) -> Self {
+        Self::new(claim, &Arc::default())
+    }
+
     /// Calls `with` with the dispatcher's name for a lane, if it has such a sink.
     fn named<T>(&self, sink: &SinkId, tenant: &str, with: impl FnOnce(&str) -> T) -> Option<T> {
         if self.claim.routes().is_none() {

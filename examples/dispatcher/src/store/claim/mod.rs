@@ -73,6 +73,7 @@ mod plan;
 mod poll;
 mod preclaims;
 mod read;
+mod rotation;
 mod rounds;
 mod settle;
 mod spans;
@@ -91,6 +92,7 @@ pub(crate) use self::poll::LaneChange;
 use self::poll::PollState;
 use self::preclaims::Preclaims;
 pub(crate) use self::read::{ClaimRow, NewestRow, Response};
+use self::rotation::Rotation;
 use self::rounds::Rounds;
 use self::spans::LaneSpans;
 pub(crate) use self::spans::{Basis, Mark, Next};
@@ -118,6 +120,7 @@ pub(crate) struct NodeState {
     pub(crate) rounds: Rounds,
     pub(crate) claims: Claims,
     handovers: Handovers,
+    rotation: Rotation,
     pub(crate) preclaims: Preclaims,
 }
 

@@ -151,15 +151,8 @@ impl NodeState {
         }
         self.rounds.schedule(next);
 
+        self.limit_lanes(&mut ranked, claim);
         ranked.sort_by_key(|(rank, first)| (*rank, first.due));
-        // Slow and failing lanes may get nothing, and must not displace the others.
-        let mut restricted = 0;
-        ranked.retain(|(_, Cursor { lane, .. })| {
-            let is_restricted = claim.restricted_room(&lane.sink, &lane.tenant).is_some();
-            restricted += usize::from(is_restricted);
-            !is_restricted || restricted <= MAX_LANES / 2
-        });
-        ranked.truncate(MAX_LANES);
         let longest_turn = LONGEST_TURN.max(ROWS_PER_CLAIM / ranked.len().max(1));
 
         let reads = ranked.into_iter().map(|(_, first)| {
@@ -202,6 +195,28 @@ impl NodeState {
         let has_peers = self.lease.live_nodes() > 1;
         restrict(reads, claim, if has_peers { HEAD_START_MS } else { 0 })
     }
+
+    /// Keeps the lanes that fit into one claim. Within a rank, those chosen longest ago go first.
+    fn limit_lanes(&mut self, ranked: &mut Vec<(usize, Cursor)>, claim: &Gate) {
+        let candidates = ranked.len();
+        ranked.sort_by_cached_key(|(rank, first)| {
+            (*rank, self.rotation.last_chosen(&first.lane), first.due)
+        });
+
+        // Slow and failing lanes may get nothing, and must not displace the others.
+        let mut restricted = 0;
+        ranked.retain(|(_, Cursor { lane, .. })| {
+            let is_restricted = claim.restricted_room(&lane.sink, &lane.tenant).is_some();
+            restricted += usize::from(is_restricted);
+            !is_restricted || restricted <= MAX_LANES / 2
+        });
+        ranked.truncate(MAX_LANES);
+
+        if ranked.len() < candidates {
+            let chosen = ranked.iter().map(|(_, first)| first.lane.clone());
+            self.rotation.record(chosen);
+        }
+    }
 }
 
 /// Keeps the reads of slow and failing lanes within the room that they share. The most
@@ -236,4 +251,55 @@ fn restrict(reads: Vec<LaneRead>, claim: &Gate, retry_delay: i64) -> Vec<LaneRea
         })
     });
     restricted.chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::dispatch::{Claim, DispatchSettings};
+
+    use super::*;
+    use crate::store::claim::Response;
+
+    const NODE: i64 = 1;
+
+    /// Runs a claim that obtains nothing, as if a peer owned the lanes. Returns the lanes it read.
+    fn claim(state: &mut NodeState) -> Vec<Lane> {
+        let mut gate = Gate::unrouted(Claim::new(&DispatchSettings::default()));
+        let mut plan = state.plan(NODE, &mut gate);
+        let basis = state.begin_read(&mut plan);
+        let response = Response {
+            has_lease: true,
+            ..Response::default()
+        };
+        state.end_read(&mut plan, &basis, Ok(response)).unwrap();
+        Vec::from_iter(plan.reads.into_iter().map(|read| read.start.cursor.lane))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn older_lanes_that_each_poll_restores_do_not_starve_a_newer_one() {
+        let cursors = Vec::from_iter((0..=1_000).map(|due| {
+            let tenant = format!("t{due}");
+            let lane = Lane::new(&SinkId::from_text(format!("{tenant}:out")), &tenant.into());
+            Cursor { lane, due, hook: 1 }
+        }));
+        let claims_per_pass = cursors.len().div_ceil(MAX_LANES);
+
+        for claims_per_poll in (1..=claims_per_pass).rev() {
+            let mut state = NodeState::default();
+            state.set_clock(2_000, Instant::now());
+            state.renew_lease(NODE, None, Instant::now());
+
+            let reads = Vec::from_iter((0..3 * claims_per_pass).map(|index| {
+                if index.is_multiple_of(claims_per_poll) {
+                    state.replace_cursors(cursors.clone(), Vec::new());
+                }
+                claim(&mut state)
+            }));
+
+            for pass in reads.chunks(claims_per_pass) {
+                let lanes = HashSet::<_>::from_iter(pass.iter().flatten());
+                assert_eq!(lanes.len(), cursors.len(), "{claims_per_poll} per poll");
+            }
+        }
+    }
 }
