@@ -127,6 +127,19 @@ pub(super) struct Notice {
 }
 
 impl Notice {
+    /// Whether this shared incident has reported the sink or source of `problem` at its level.
+    pub(super) fn has_reported(&self, problem: &Problem) -> bool {
+        let (Some(reported), Some(owner)) = (&self.reported, problem.owner()) else {
+            return false;
+        };
+        self.subject.scope.is_none()
+            && self.subject.topic().kind == problem.topic().kind
+            && reported.contains(&Affected {
+                level: problem.level,
+                name: owner.to_string(),
+            })
+    }
+
     /// Whether this shared incident has reported the sink or source of `problem` for such a cause.
     pub(super) fn covers(&self, problem: &Problem) -> bool {
         let subject = &self.subject;

@@ -7,6 +7,7 @@ use std::mem::discriminant;
 
 use super::notice::{Notice, Topic};
 use super::roles::{Name, Role};
+use crate::status::text::counted;
 use crate::status::{Level, Problem, ProblemKind as Kind};
 
 /// Of sinks, and likewise of sources.
@@ -55,10 +56,14 @@ pub(super) fn assign(
         }
     }
 
-    found.extend(others.values().map(|all| Problem {
-        scope: None,
-        ..combine(all)
-    }));
+    for mut all in others.into_values() {
+        // The first member supplies the text, which should be about a newly affected one.
+        all.sort_by_cached_key(|problem| open.iter().any(|it| it.has_reported(problem)));
+        found.push(Problem {
+            scope: None,
+            ..combine(&all)
+        });
+    }
     found
 }
 
@@ -74,11 +79,13 @@ pub(super) fn combine(all: &[&Problem]) -> Problem {
         Kind::Rejections | Kind::Quarantine => "source",
         _ => "sink",
     };
-    whole.summary += &match BTreeSet::from_iter(all.iter().map(|it| &it.scope)).len() - 1 {
-        0 => return whole,
-        1 => format!(" At least 1 more {noun} has the same problem."),
-        others => format!(" At least {others} more {noun}s have the same problem."),
+    let members = match BTreeSet::from_iter(all.iter().map(|it| &it.scope)).len() {
+        1 => return whole,
+        count => counted(count as i64, noun),
     };
+
+    // Others may have an incident of their own.
+    whole.summary = format!("At least {members} are affected. {}", whole.summary);
     (whole.sink, whole.source_id, whole.tenant_id) = (None, None, None);
     whole
 }

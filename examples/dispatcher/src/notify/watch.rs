@@ -339,7 +339,8 @@ impl Watch {
             return None;
         }
 
-        let (label, known) = match last.filter(|last| last.subject.level >= problem.level) {
+        let earlier = last.filter(|last| last.subject.level >= problem.level);
+        let (label, known) = match earlier {
             Some(last) => ("Newly", last.reported.clone().unwrap_or_default()),
             None => ("Also", affected_by(problem)),
         };
@@ -347,6 +348,15 @@ impl Watch {
         let mut subject = group.subject();
         if !others.is_empty() {
             subject.summary += &format!(" {label} affected: {}.", names(&others, others.len()));
+        }
+
+        // A newly affected member may have another cause than the worst one.
+        let mut members = group.members.iter();
+        if earlier.is_some()
+            && let Some(new) = members.find(|it| !affected_by(it).is_subset(&known))
+        {
+            subject.advice.clone_from(&new.advice);
+            subject.command.clone_from(&new.command);
         }
 
         // Those that are paused still belong to it.

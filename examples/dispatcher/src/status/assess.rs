@@ -52,7 +52,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
     found.extend((is_incomplete && is_store_up).then(problems::incomplete));
 
     sinks.retain(|sink| !awaits_canary(sink, snapshot));
-    found.extend(sink_problems::of_sinks(&sinks, sinks.len()));
+    found.extend(sink_problems::of_sinks(&sinks, Some(sinks.len())));
     found.extend(problems::over_quota(&snapshot.over_quota));
     found.extend(problems::dead_letters(&status, snapshot));
     found.extend(routing::all_filtered(&snapshot.all_filtered));

@@ -21,7 +21,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     }
 
     for sink in &sinks {
-        let problems = sink_problems::of_sinks(std::slice::from_ref(sink), sinks.len());
+        let problems = sink_problems::of_sinks(std::slice::from_ref(sink), None);
         let problems = problems.into_iter().filter(|it| it.level >= Level::Warning);
         found.extend(in_scope(problems, Some(&sink.status.name)));
     }

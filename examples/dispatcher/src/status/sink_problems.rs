@@ -14,9 +14,11 @@ const THROTTLE_ADVICE: &str =
     "The destination asked for a delay. If this persists, raise its limit.";
 const BACKOFF_ADVICE: &str =
     "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
+const BLOCKED_ADVICE: &str =
+    "If only some hooks fail, find them with `dispatcher blocked` and abandon them.";
 
-/// `total` is the number of all sinks.
-pub(super) fn of_sinks(sinks: &[Assessed], total: usize) -> Vec<Problem> {
+/// `total` is the number of all sinks, or `None` to describe one sink without regard to the others.
+pub(super) fn of_sinks(sinks: &[Assessed], total: Option<usize>) -> Vec<Problem> {
     let is_whole = |sink: &&Assessed| !sink.is_partly_affected() && !sink.status.is_held();
     let whole = Vec::from_iter(sinks.iter().filter(is_whole));
     let is_in_backoff = |name: &str| {
@@ -263,7 +265,7 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
 
 fn of_group(
     group: &SinkGroup,
-    total: usize,
+    total: Option<usize>,
     is_in_backoff: impl Fn(&str) -> bool,
 ) -> Option<Problem> {
     let first = group.examples.first()?;
@@ -290,13 +292,22 @@ fn of_group(
         )
     } else {
         let count = group.count as i64;
-        let share = format!("{} of {}", number(count), counted(total as i64, "sink"));
         let (verb, condition) = (is_or_are(count), first.condition());
-        (
-            count,
-            format!("{share} {verb} {condition}: {affected}.{}", backlog(group)),
-        )
+        let state = match total {
+            Some(total) => {
+                let share = format!("{} of {}", number(count), counted(total as i64, "sink"));
+                format!("{share} {verb} {condition}: {affected}.")
+            }
+            None => format!("The sink {affected} is {condition}."),
+        };
+        (count, state + &backlog(group))
     };
+
+    // One bad hook at an ordered sink looks like an outage, and `resume` would only retry it.
+    let mut advice = sink_advice(first, is_in_backoff);
+    if kind == Kind::SinkDown && group.blocked_keys > 0 {
+        advice = format!("{advice} {BLOCKED_ADVICE}");
+    }
 
     let name = argument(&first.name);
     let command = match kind {
@@ -309,7 +320,7 @@ fn of_group(
     Some(Problem {
         command: Some(command),
         count,
-        ..Problem::new(kind, level, summary, sink_advice(first, is_in_backoff))
+        ..Problem::new(kind, level, summary, advice)
     })
 }
 
@@ -325,7 +336,7 @@ fn backlog(group: &SinkGroup) -> String {
     };
     let age = match group.oldest_due_ms {
         ..1_000 => String::new(),
-        age => format!(", the oldest for {}", duration(age)),
+        age => format!(", the oldest due or failing for {}", duration(age)),
     };
     let (hooks, verb) = (counted(group.waiting, "hook"), is_or_are(group.waiting));
     format!(" {hooks}{whose} {verb} pending{age}.")

@@ -148,7 +148,7 @@ impl World {
         let findings = reports.assess(&self.sink, Some(&self.retries), &self.paused, NOW);
         let status = describe(&self.sink, &findings, NOW);
         let sink = Assessed { status, findings };
-        let problems = of_sinks(std::slice::from_ref(&sink), 1);
+        let problems = of_sinks(std::slice::from_ref(&sink), Some(1));
         (sink, problems)
     }
 }
@@ -246,5 +246,23 @@ fn a_report_stands_if_the_retry_may_not_have_been_read() {
     partial.retries.partial.insert("main".into());
     for world in [earlier, partial] {
         assert_eq!(kinds(&world.assess().1), [Kind::TenantsFailing].into());
+    }
+}
+
+#[test]
+fn a_sink_that_is_down_points_to_its_blocked_keys() {
+    for blocked_keys in [0, 1] {
+        let mut world = World::new([Truth::Down]);
+        (world.nodes[0].summary, world.sink.delivered_at) = Default::default();
+        world.sink.blocked_keys = blocked_keys;
+
+        let problem = world.assess().1.remove(0);
+        assert_eq!(problem.kind, Kind::SinkDown);
+        assert_eq!(
+            problem.advice.contains("`dispatcher blocked`"),
+            blocked_keys > 0,
+            "{problem:?}"
+        );
+        assert!(problem.summary.ends_with("due or failing for 20 s."));
     }
 }

@@ -13,7 +13,7 @@ pub(super) fn number(value: i64) -> String {
 }
 
 /// `1 hook`, `2 hooks`.
-pub(super) fn counted(count: i64, noun: &str) -> String {
+pub(crate) fn counted(count: i64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", number(count))
 }

@@ -48,6 +48,30 @@ async fn a_second_customer_has_its_own_incident_and_a_pause_ends_none() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shared_incident_reports_the_error_of_its_new_member() {
+    let mut all = Customers::start("warning", DAY).await;
+    for tenant in ["a", "b", "c", "d"] {
+        all.add(tenant).await;
+        all.fail(tenant, Fault::Unavailable, 2).await;
+    }
+    all.run(560).await;
+
+    // It is reported as failing, and then as down.
+    all.add("vip").await;
+    all.fail("vip", Fault::InternalError, 2).await;
+    let (messages, log) = (all.run(400).await, all.log());
+    assert_eq!(messages.len(), 2, "{log}");
+    for message in &messages {
+        assert!(says(message, "queue-of-vip"), "{log}");
+        assert!(message["command"].to_string().contains("vip:out"), "{log}");
+    }
+
+    let summary = "Critical: At least 2 sinks are affected. The sink vip:out is down.";
+    assert!(says(&messages[1], summary), "{log}");
+    assert!(!log.contains(": 1 of "), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_incident_stays_open_while_its_backlog_waits_at_a_paused_successor() {
     let mut all = Customers::start("critical", DAY).await;
     all.add("acme").await;
@@ -195,7 +219,7 @@ async fn a_sink_whose_backlog_expires_stays_down_until_a_success_a_deletion_or_a
     all.node.accept("shop", "globex").await;
     only(
         &all.run(90).await,
-        "Resolved. It was: 1 of 4 sinks is down: globex:out",
+        "Resolved. It was: The sink globex:out is down.",
     );
     all.delete("initech").await;
     only(&all.run(90).await, "No longer configured: tenant initech.");
@@ -210,7 +234,7 @@ async fn a_shared_sink_stays_down_when_the_only_hook_of_each_tenant_expires() {
         all.add_at(tenant, json!("main")).await;
         all.fail(tenant, Fault::InternalError, 1).await;
     }
-    let id = only(&all.run(600).await, "is down: main");
+    let id = only(&all.run(600).await, "The sink main is down.");
 
     let mut all = all.restart().await;
     assert_eq!(all.run(90).await, NOTHING);

@@ -110,7 +110,7 @@ async fn an_outage_is_reported_once_is_resolved_after_a_restart_and_hides_no_oth
 
     let opened = cause_outage(&node, "app").await;
     let text = opened["text"].as_str().unwrap();
-    assert!(text.contains("is down: app."), "{text}");
+    assert!(text.contains("The sink app is down."), "{text}");
 
     node.stop().await;
     let node = Node::serve(&site).await;

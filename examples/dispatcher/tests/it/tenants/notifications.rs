@@ -154,7 +154,7 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
     let client = client();
     post_hooks(&nodes).await;
     let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
-    has(opened[0]["text"].as_str().unwrap(), "is down: app.");
+    has(opened[0]["text"].as_str().unwrap(), "The sink app is down.");
 
     // The oldest node leads.
     let mut leader = nodes.remove(0);
