@@ -23,6 +23,9 @@ pub enum Operate {
         which: WhichArgs,
     },
     /// Replay dead letters, or delivered or filtered hooks, and wait for the result
+    #[command(mut_arg("sink", |sink| sink.help(
+        "Only hooks that had this sink at the time; after a swap, use --tenant instead"
+    )))]
     Replay {
         /// The admin API.
         #[command(flatten)]

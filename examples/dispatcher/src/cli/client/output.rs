@@ -20,7 +20,7 @@ pub(super) struct Output {
     json: Value,
     text: String,
     /// Printed to standard error after the text.
-    notes: Vec<String>,
+    pub(super) notes: Vec<String>,
     pub(super) exit: Exit,
     /// It is a list of search results, and has none.
     pub(super) has_no_match: bool,

@@ -60,7 +60,8 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
         let preview = preview().await?;
         let row = [preview.total.to_string()];
         let note = (preview.total == 0 && selects_dead_letters).then_some(NO_DEAD_LETTERS);
-        return Ok(Output::table(&preview, ["MATCHED"], [row]).with_notes(note));
+        let output = Output::table(&preview, ["MATCHED"], [row]).with_notes(note);
+        return Ok(output.with_notes(sink.as_deref().and_then(earlier_sinks)));
     }
 
     let replay = submit(api, &request, rate).await?;
@@ -144,7 +145,18 @@ fn report(replay: &Replay) -> Output {
         (0, ..) => &["nothing matches"],
         _ => &[],
     };
-    output.with_notes(notes.iter().copied())
+    output
+        .with_notes(notes.iter().copied())
+        .with_notes(replay.filter.sink.as_deref().and_then(earlier_sinks))
+}
+
+/// A note for a tenant's own sink, which has often replaced another one.
+fn earlier_sinks(sink: &str) -> Option<String> {
+    let (tenant, _) = sink.split_once(':')?;
+    Some(format!(
+        "--sink selects by the sink that a hook had at the time; to include the tenant's earlier \
+         sinks, use --tenant {tenant} instead"
+    ))
 }
 
 fn skipped(replay: &Replay) -> String {
@@ -343,9 +355,19 @@ fn is_active(replay: &Replay) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn report_with(field: &str, value: Value) -> Output {
+        let mut replay = json!({
+            "id": "r", "kind": "dlq", "state": "done", "filter": {}, "rate": 1, "max_lag_ms": 1,
+            "created_at": 0, "updated_at": 0, "total": 2, "scanned": 2, "moved": 1,
+            "delivered": 1, "skipped": 0, "dead": 0,
+        });
+        replay[field] = value;
+        report(&serde_json::from_value(replay).unwrap())
+    }
 
     #[test]
     fn a_replay_exits_with_3_unless_it_has_delivered_what_it_should() {
@@ -356,14 +378,19 @@ mod tests {
             ("delivered", json!(0), Exit::SomeNotDelivered),
             ("state", json!("cancelled"), Exit::SomeNotDelivered),
         ] {
-            let mut replay = json!({
-                "id": "r", "kind": "dlq", "state": "done", "filter": {}, "rate": 1, "max_lag_ms": 1,
-                "created_at": 0, "updated_at": 0, "total": 2, "scanned": 2, "moved": 1,
-                "delivered": 1, "skipped": 0, "dead": 0,
-            });
-            replay[field] = value;
-            let replay = serde_json::from_value(replay).unwrap();
-            assert_eq!(report(&replay).exit, exit, "{field}");
+            assert_eq!(report_with(field, value).exit, exit, "{field}");
+        }
+    }
+
+    #[test]
+    fn a_replay_by_the_sink_of_a_tenant_points_to_its_earlier_sinks() {
+        for (filter, has_hint) in [
+            (json!({"sink": "acme:queue"}), true),
+            (json!({"sink": "main"}), false),
+            (json!({"tenant": "acme"}), false),
+        ] {
+            let notes = report_with("filter", filter).notes.concat();
+            assert_eq!(notes.contains("--tenant acme"), has_hint, "{notes}");
         }
     }
 }
