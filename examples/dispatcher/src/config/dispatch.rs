@@ -21,12 +21,13 @@ pub(super) struct RawDispatch {
     /// `"auto"`. Default 8.
     pub(super) sink_concurrency: Option<Concurrency>,
     /// The maximum number of deliveries in flight; those in backoff do not count. One sink gets at
-    /// most half, and one tenant at most 1024 per sink. 1 to 1000000, default 4096.
+    /// most half, and one tenant at most 1024 per sink. The last quarter of a sink's share, and of
+    /// the total, is reserved for tenants with few deliveries in flight. 1 to 1000000, default 4096.
     #[schemars(range(min = 1, max = 1_000_000))]
     max_inflight: Option<usize>,
     /// The maximum size of the deliveries in flight, in bytes. One sink gets at most half, and one
-    /// tenant at most a quarter per sink. A larger hook is sent alone. 1 byte to 64 GiB, default
-    /// 128 MiB.
+    /// tenant at most a quarter per sink. It has the same reserve as `max_inflight`. A larger hook
+    /// is sent alone. 1 byte to 64 GiB, default 128 MiB.
     #[schemars(range(min = 1, max = MAX_INFLIGHT_BYTES))]
     max_inflight_bytes: Option<usize>,
     /// Obsolete. It is ignored, with a warning.
