@@ -191,7 +191,14 @@ impl<H: Handler> Driver<H> {
     }
 
     fn report_health(&mut self) {
-        let health = self.deliveries.health(self.outage.is_consuming());
+        let health = match self.deliveries.health(self.outage.is_consuming()) {
+            ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged
+                if self.subscription.has_pending_dead_letters() =>
+            {
+                ConsumerHealth::SettlementsFailing
+            }
+            health => health,
+        };
         if std::mem::replace(&mut self.health, health) != health {
             catch_recorder_panic(|| self.observer.health_changed(health));
         }
@@ -244,8 +251,18 @@ impl<H: Handler> Driver<H> {
         }))
     }
 
+    /// Keeps a run with `until_empty` from succeeding while its dead letters are not stored.
+    fn check_empty<T>(&self, deliveries: Vec<T>) -> Result<Vec<T>, SourceError> {
+        let may_end = self.settings.until_empty && deliveries.is_empty();
+        if may_end && self.subscription.has_pending_dead_letters() {
+            let text = "the queue is not empty, because a dead letter cannot be stored";
+            return Err(SourceError::transient("DeadLettersPending", text));
+        }
+        Ok(deliveries)
+    }
+
     fn received(&mut self, Response { began, max, result }: Response) {
-        let deliveries = match result {
+        let deliveries = match result.and_then(|deliveries| self.check_empty(deliveries)) {
             Ok(deliveries) => deliveries,
             Err(error) => {
                 self.deliveries.tally.report.failed_receives += 1;

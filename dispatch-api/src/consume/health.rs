@@ -17,7 +17,8 @@ pub enum ConsumerHealth {
     NotConsuming,
     /// The [circuit breaker](super::Consumer#circuit-breaker) is open.
     BreakerOpen,
-    /// The last three settlements, or the last three acknowledgements, were not confirmed.
+    /// The last three settlements, or the last three acknowledgements, were not confirmed, or the
+    /// source cannot store a dead letter.
     SettlementsFailing,
     /// The handler has acknowledged none of the last 20 deliveries, or no delivery since the first
     /// attempt of a message that has now been dead-lettered, or no delivery since the circuit

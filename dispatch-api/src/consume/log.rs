@@ -131,7 +131,7 @@ impl Observer for LogObserver {
             ),
             ConsumerHealth::SettlementsFailing => (
                 &self.settlements_failing,
-                "settlements keep failing; handled messages will be redelivered",
+                "settlements keep failing; handled messages may be redelivered",
             ),
             ConsumerHealth::NothingAcknowledged => (
                 &self.nothing_acknowledged,

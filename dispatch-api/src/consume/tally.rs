@@ -61,15 +61,12 @@ impl Tally {
 
 /// Returns how long it may take until the message is available again.
 fn redelivery_delay(done: &Done, now: Instant) -> Duration {
-    match (done.is_settled, done.settlement) {
+    match (done.settlement, done.received.lease().until()) {
         _ if done.is_dead_letter() => Duration::ZERO,
-        (true, Settlement::RetryAfter(delay)) => delay.saturating_add(ROUNDING),
-        (true, _) => Duration::ZERO,
-        (false, settlement) => match (done.received.lease().until(), settlement) {
-            (Some(until), _) => until.saturating_duration_since(now),
-            // No lease expires, so the source itself redelivers the message.
-            (None, Settlement::RetryAfter(delay)) => delay,
-            (None, _) => Duration::ZERO,
-        },
+        (_, Some(until)) if !done.is_settled => until.saturating_duration_since(now),
+        // If no lease expires, the source itself redelivers the message, even after a failure.
+        (Settlement::RetryAfter(delay), _) => delay.saturating_add(ROUNDING),
+        (Settlement::Retry, None) if done.disposition == Disposition::Handled => ROUNDING,
+        _ => Duration::ZERO,
     }
 }

@@ -31,7 +31,7 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
             Config,
             "UnknownTopic",
             "the topic does not exist or is not visible to this client: create it, or correct \
-             `topic`",
+             its name",
         ),
         Code::InvalidTopic => (Config, "InvalidTopic", "the topic name is invalid"),
         Code::TopicAuthorizationFailed => (
@@ -47,7 +47,8 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
         Code::ClusterAuthorizationFailed | Code::TransactionalIdAuthorizationFailed => (
             Config,
             "ClusterAuthorizationFailed",
-            "access denied: grant IdempotentWrite on the cluster",
+            "access denied: grant Write on the topic and, before Kafka 2.8, IdempotentWrite on the \
+             cluster",
         ),
         Code::Authentication
         | Code::SaslAuthenticationFailed

@@ -87,8 +87,9 @@
 //! records beyond the committed offset are redelivered.
 //!
 //! With `start = "latest"`, a partition without a committed offset starts where it ended when the
-//! source opened. That position is committed when the partition is assigned, so a restart skips
-//! nothing. A partition that is added later starts at its beginning.
+//! source opened. That position is committed when the partition is assigned, and a restart then
+//! skips nothing. A partition or topic that is created while the source runs starts at its beginning,
+//! but one that was created before it opened starts at its end.
 //!
 //! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
 //! any Tokio runtime.
@@ -119,7 +120,7 @@
 //! If a copy cannot be stored, the settlement returns the error, and the record is *retried in place*:
 //! it waits in memory for its delay, at least one second, and the attempt counts. Later records
 //! proceed, also those of its key. If the copy would go to the consumed topic, and that topic is
-//! compacted when the source opens, every retry is made in place and succeeds.
+//! seen to be compacted when the source opens, every retry is made in place and succeeds.
 //!
 //! A record that waits, in place or as a delayed copy, keeps its partition's offset from advancing.
 //! A restart or a rebalance therefore repeats the later records, and forgets the attempts that were
@@ -143,7 +144,8 @@
 //! | `NotRepeatable` | permanent | The record is not a webhook message, so a sink cannot copy it. Acknowledge it or drop it. |
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
-//! | `DeadLettersPending` | transient | Receiving has stopped, because too many dead letters cannot be stored. The log names the cause. |
+//! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
+//! | `MessagesWithheld` | transient | With `until_empty`, too many records are waiting to receive more. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
 //! | `PollExceeded` | transient | The consumer stalled, and is rejoining the group. |

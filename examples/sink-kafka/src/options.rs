@@ -100,7 +100,7 @@ options_with_client! {
         /// Required.
         #[schemars(length(min = 1, max = 249))]
         pub group: Option<String>,
-        /// Where a group without committed offsets starts: `earliest` (default) or `latest`.
+        /// Where a partition without a committed offset starts: `earliest` (default) or `latest`.
         pub start: Option<Start>,
         /// How long a receive waits for a message, in milliseconds. 0 to 60000, default 20000.
         #[schemars(range(min = 0, max = 60_000))]

@@ -1,11 +1,16 @@
 //! Reads the settings with which a topic's owner discards records.
 
-use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
-use tokio::task::spawn_blocking;
+use std::sync::Arc;
+
+use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Client, HandshakeErrors};
 use crate::client_config::TopicClient;
+
+/// Several brokers get the request, because one of them may be unreachable.
+const MAX_BROKERS: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct Retention {
@@ -32,20 +37,36 @@ impl Retention {
                 .ok()?;
             // librdkafka would wait for the controller, although every broker knows the settings.
             let metadata = admin.inner().fetch_metadata(None, timeout).ok()?;
-            let broker = metadata.brokers().first()?.id();
-            Some((Client::new(admin), broker))
+            let brokers = Vec::from_iter(metadata.brokers().iter().map(|it| it.id()));
+            Some((Arc::new(Client::new(admin)), brokers))
         });
-        let (admin, broker) = connecting.await.ok()??;
+        let (admin, brokers) = connecting.await.ok()??;
 
-        let options = AdminOptions::new()
-            .broker_id(broker)
-            .request_timeout(Some(timeout));
-        let described = admin
-            .describe_configs(&[ResourceSpecifier::Topic(topic)], &options)
-            .await;
-        let settings = described.ok()?.pop()?.ok()?;
+        let mut requests = JoinSet::new();
+        for broker in brokers.into_iter().take(MAX_BROKERS) {
+            let (admin, topic) = (Arc::clone(&admin), topic.to_owned());
+            let options = AdminOptions::new()
+                .broker_id(broker)
+                .request_timeout(Some(timeout));
+            requests.spawn(async move {
+                let topics = [ResourceSpecifier::Topic(&topic)];
+                admin
+                    .describe_configs(&topics, &options)
+                    .await
+                    .ok()?
+                    .pop()?
+                    .ok()
+            });
+        }
+        loop {
+            if let Ok(Some(settings)) = requests.join_next().await? {
+                return Self::of(&settings);
+            }
+        }
+    }
 
-        // A denial arrives as an empty list of settings.
+    /// A denial arrives as an empty list of settings.
+    fn of(settings: &ConfigResource) -> Option<Self> {
         let setting = |name| settings.get(name)?.value.as_deref();
         let policy = setting("cleanup.policy")?;
         let expires_by_create_time =

@@ -100,7 +100,7 @@ pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
         10077 if is_full => (
             LATER,
             "StreamFull",
-            "the stream is full and rejects new messages: consume it, or raise its limits",
+            "the stream is full and rejects new messages: raise its limits, or remove handled messages",
         ),
         10077 => (
             Transient,

@@ -64,15 +64,15 @@ pub(crate) fn limit_warnings(stream: &StreamConfig) -> Vec<String> {
     let limits = [
         (
             discards_old && stream.max_msgs > 0,
-            "at max_msgs: set discard to `new`",
+            "at max_msgs: keep that above the largest backlog",
         ),
         (
             discards_old && stream.max_bytes > 0,
-            "at max_bytes: set discard to `new`",
+            "at max_bytes: keep that above the largest backlog",
         ),
         (
             stream.max_msgs_per_subject > 0 && !stream.discard_new_per_subject,
-            "at max_msgs_per_subject: remove that limit, or set discard_new_per_subject",
+            "at max_msgs_per_subject: remove that limit",
         ),
         (
             stream.max_age > 0,

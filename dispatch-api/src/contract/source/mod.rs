@@ -159,6 +159,13 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// default does nothing.
     fn limit_wait(&self, _limit: Duration) {}
 
+    /// Whether a message has used up its attempts, and the source has failed to store its dead letter.
+    /// A consumer is then not healthy, and does not consider the queue empty. This method must
+    /// return immediately. Default: false.
+    fn has_pending_dead_letters(&self) -> bool {
+        false
+    }
+
     /// Announces that no more receives will start. The default does nothing.
     ///
     /// From then on, the source does not [defer](Delivery::ack_deferred) acks. If receives count as

@@ -200,6 +200,12 @@ impl Member {
                     ends.start_of(partition)
                 };
                 context.offsets().start_at(partition, offset);
+                tracing::info!(
+                    topic = self.topic,
+                    partition,
+                    offset,
+                    "the group has no offset; starting here"
+                );
                 let metadata = context.topic_ids().metadata(partition);
                 positions.push(Position {
                     partition,

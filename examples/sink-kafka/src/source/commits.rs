@@ -40,12 +40,11 @@ impl Shared {
     }
 
     /// Repeats the commit of starting positions in the background, if it has failed.
-    pub(super) fn commit_starts(self: &Arc<Self>) {
-        if let Some(place) = self.context.offsets().uncommitted_start() {
-            let (shared, time_limit) = (Arc::clone(self), self.settings.client.timeout);
-            self.runtime
-                .spawn(async move { timeout(time_limit, shared.send_commit(place)).await });
-        }
+    pub(super) fn commit_starts(self: &Arc<Self>) -> Option<JoinHandle<()>> {
+        let place = self.context.offsets().uncommitted_start()?;
+        let (shared, time_limit) = (Arc::clone(self), self.settings.client.timeout);
+        let committing = async move { drop(timeout(time_limit, shared.send_commit(place)).await) };
+        Some(self.runtime.spawn(committing))
     }
 
     async fn send_commit(&self, place: Place) -> Result<(), SettleError> {

@@ -42,7 +42,8 @@ impl Retries {
                 tracing::warn!(
                     source,
                     "cannot read the topic's cleanup.policy, so retries are appended to the topic; \
-                     if it is compacted, they replace other records: grant DescribeConfigs"
+                     if it is compacted, they replace other records: check that the user has \
+                     DescribeConfigs, and restart"
                 );
             });
             return self;

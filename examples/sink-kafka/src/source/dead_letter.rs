@@ -1,5 +1,6 @@
 //! Moves messages that have used up their attempts to the dead-letter topic.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(super) struct DeadLetter {
     writer: Writer,
     timeout: Duration,
     failures: RateLimitedLog,
+    /// Whether any dead letter has failed. Until then, a spent record is only being moved.
+    has_failed: AtomicBool,
 }
 
 impl DeadLetter {
@@ -69,6 +72,7 @@ impl DeadLetter {
                     writer: Writer::for_copies(topic, client),
                     timeout: client.timeout,
                     failures: RateLimitedLog::new(),
+                    has_failed: AtomicBool::new(false),
                 }));
             }
         };
@@ -103,11 +107,18 @@ impl DeadLetter {
             .await
             .map(drop);
         meter.dead_lettered(stored.as_ref().map_or_else(SinkError::code, |()| ""));
+        self.has_failed.fetch_or(stored.is_err(), Ordering::Relaxed);
         stored
     }
 }
 
 impl Shared {
+    pub(super) fn has_pending_dead_letters(&self) -> bool {
+        let policy = self.dead_letter.as_ref();
+        policy.is_some_and(|it| it.has_failed.load(Ordering::Relaxed))
+            && self.context.offsets().has_spent()
+    }
+
     /// Moves a record that has used up its attempts in the background, so that no receive waits for
     /// the dead-letter topic. The record stays uncommitted until its dead letter is stored.
     pub(super) fn dead_letter_later(

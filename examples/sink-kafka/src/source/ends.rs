@@ -9,7 +9,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 
 use super::partitions::list;
 
-/// The ends of the partitions that had no committed offset when the source opened.
+/// Each partition's committed offset when the source opened, or else its end.
 #[derive(Debug, Default)]
 pub(super) struct Ends(BTreeMap<i32, i64>);
 
@@ -28,14 +28,15 @@ impl Ends {
         let mut partitions = BTreeSet::from_iter(found.partitions().iter().map(|it| it.id()));
 
         // A group that has its offsets must be able to open while a partition has no leader.
+        let mut ends = Self::default();
         if let Ok(committed) = consumer.committed_offsets(list(topic, &partitions), timeout) {
             for element in committed.elements() {
-                if element.offset() != Offset::Invalid {
+                if let Offset::Offset(offset) = element.offset() {
+                    ends.0.insert(element.partition(), offset);
                     partitions.remove(&element.partition());
                 }
             }
         }
-        let mut ends = Self::default();
         if partitions.is_empty() {
             return Ok(ends);
         }

@@ -106,6 +106,8 @@ struct Shared {
     /// How long a receive waits. Just after joining the group it always waits for the configured
     /// time, because the first fetch can be slow.
     wait: Mutex<Duration>,
+    /// Whether the caller stops once the topic is empty. Such a caller calls `limit_wait`.
+    is_batch_run: AtomicBool,
     /// Whether the last receive failed.
     has_failed: AtomicBool,
     /// Held while a commit is in flight.
@@ -204,8 +206,8 @@ impl Source for KafkaSource {
                 "UnknownTopic" => SourceError::config(
                     "DeadLetterMissing",
                     format!(
-                        "the dead-letter topic `{topic}` does not exist: create it, or correct \
-                         dead_letter"
+                        "the dead-letter topic `{topic}` does not exist or is not visible to this \
+                         client: create it, grant Write on it, or correct dead_letter"
                     ),
                 ),
                 _ => error,
@@ -240,6 +242,7 @@ impl Source for KafkaSource {
             polling: tokio::sync::Mutex::default(),
             taking: Mutex::default(),
             wait: Mutex::new(self.settings.wait),
+            is_batch_run: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
             committing: Arc::default(),
         });

@@ -136,8 +136,8 @@ impl Offsets {
         self.is_held(place) && self.spent.insert(place)
     }
 
-    pub(super) fn count_spent(&self) -> usize {
-        self.spent.len()
+    pub(super) fn has_spent(&self) -> bool {
+        !self.spent.is_empty()
     }
 
     /// Returns the record's partition, if this subscription can still settle the record.

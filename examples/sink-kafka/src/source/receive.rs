@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{Delivery, SourceError, Subscription};
+use dispatch_api::plugin::RateLimitedLog;
 use rdkafka::error::KafkaResult;
 use rdkafka::message::{BorrowedMessage, Message as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -91,7 +92,12 @@ impl Subscription for KafkaSubscription {
         true
     }
 
+    fn has_pending_dead_letters(&self) -> bool {
+        self.0.has_pending_dead_letters()
+    }
+
     fn limit_wait(&self, limit: Duration) {
+        self.0.is_batch_run.store(true, Ordering::Relaxed);
         let mut wait = self.0.wait.lock().unwrap_or_else(PoisonError::into_inner);
         *wait = limit.min(*wait);
     }
@@ -106,6 +112,10 @@ impl Subscription for KafkaSubscription {
             return;
         }
         shared.context.wakeup.notify_one();
+        if let Some(committed) = shared.commit_starts() {
+            let _ = committed.await;
+        }
+
         let time_limit = shared.settings.client.timeout;
         let committed = Arc::clone(&shared.committing).lock_owned();
         let committed = async move { drop(timeout(time_limit, committed).await) };
@@ -152,8 +162,7 @@ impl Shared {
         loop {
             wait = match self.thread.run(Arc::clone(self).fetch(max, wait)).await? {
                 Fetched::Due(wait) => wait,
-                Fetched::Nothing if self.is_full_of_spent() => return Err(dead_letters_pending()),
-                Fetched::Nothing => return Ok(Vec::new()),
+                Fetched::Nothing => return self.check_empty().map(|()| Vec::new()),
             };
             let deliveries = self.take_due(max);
             if !deliveries.is_empty() || Instant::now() >= wait.until {
@@ -162,10 +171,29 @@ impl Shared {
         }
     }
 
-    /// Whether fetching cannot resume until dead letters are stored.
-    fn is_full_of_spent(&self) -> bool {
-        let offsets = self.context.offsets();
-        !offsets.paused.is_empty() && offsets.count_spent() + MAX_PREFETCHED > MAX_WAITING
+    /// Reports a receive that is empty only because the buffer is full. That is an error only in a
+    /// batch run, which would otherwise end too early.
+    fn check_empty(&self) -> Result<(), SourceError> {
+        static FULL: RateLimitedLog = RateLimitedLog::new();
+        let waiting = {
+            let offsets = self.context.offsets();
+            let (waiting, _) = offsets.waiting(Instant::now());
+            if offsets.paused.is_empty() || waiting + MAX_PREFETCHED <= MAX_WAITING {
+                return Ok(());
+            }
+            waiting
+        };
+
+        let text = format!(
+            "receiving has stopped, because {waiting} records wait for a retry or a dead letter"
+        );
+        if self.is_batch_run.load(Ordering::Relaxed) {
+            return Err(SourceError::transient("MessagesWithheld", text));
+        }
+        if let Some(count) = FULL.due() {
+            tracing::warn!(source = self.settings.name, count, "{text}");
+        }
+        Ok(())
     }
 
     /// Moves records from the client to the buffer until `max` are due, or until some are due and
@@ -358,14 +386,6 @@ fn not_joined(name: &str) -> SourceError {
     SourceError::transient(
         "NotJoined",
         format!("`{name}`: the consumer group is rebalancing and has not assigned partitions yet"),
-    )
-}
-
-fn dead_letters_pending() -> SourceError {
-    SourceError::transient(
-        "DeadLettersPending",
-        "receiving has stopped until the dead-letter topic accepts the records that have used up \
-         their attempts",
     )
 }
 

@@ -56,7 +56,7 @@ async fn a_starting_position_is_committed_after_a_rebalance_has_rejected_it() {
 }
 
 #[tokio::test]
-async fn a_buffer_full_of_rejected_dead_letters_is_an_error_until_they_are_stored() {
+async fn a_buffer_full_of_rejected_dead_letters_is_reported_until_they_are_stored() {
     let cluster = Cluster::start(1);
     cluster.mock.create_topic("dead", 1, 1).unwrap();
     let spent = [("dispatch_redelivery", "count=2")];
@@ -68,14 +68,20 @@ async fn a_buffer_full_of_rejected_dead_letters_is_an_error_until_they_are_store
 
     let options = json!({"max_attempts": 1, "dead_letter": "dead"});
     let subscription = source(&cluster, options).open().await.unwrap();
+    subscription.limit_wait(STEP_TIMEOUT);
     until("the error", async || {
         let received = subscription.receive(max(10)).await;
-        received.is_err_and(|error| error.code() == "DeadLettersPending")
+        received.is_err_and(|error| error.code() == "MessagesWithheld")
+    })
+    .await;
+    until("the status", async || {
+        subscription.has_pending_dead_letters()
     })
     .await;
 
     cluster.mock.clear_request_errors(RDKafkaApiKey::Produce);
     until_committed(&cluster, 1_000).await;
+    assert!(!subscription.has_pending_dead_letters());
     put(&cluster, &[(b"k", b"good")], &[]);
     until("the next record", async || {
         subscription.receive(max(10)).await.unwrap().len() == 1

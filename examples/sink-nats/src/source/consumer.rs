@@ -21,7 +21,7 @@ const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 ///
-/// Returns a `Config` error, and creates nothing, if the stream is missing, if the consumer differs
+/// Returns a `Config` error if the stream is missing, if the consumer differs
 /// from the options or is unsuitable for a source, or if the dead-letter subject is unusable. Also
 /// fails if a request to the server fails.
 pub(super) async fn bind(
@@ -31,8 +31,13 @@ pub(super) async fn bind(
     let deadline = api.deadline();
     let stream = api.stream(deadline).await?;
     let dead_letters = match dead_letter {
-        Some(policy) => Some(policy.destination(api, deadline).await?),
+        Some(policy) => Some(policy.destination(api, deadline).await),
         None => None,
+    };
+    // An interest stream would discard its messages while the source waits for the dead-letter stream.
+    let (dead_letters, postponed) = match dead_letters.transpose() {
+        Err(error) if stream.config.retention == "interest" => (None, Err(error)),
+        found => (found?, Ok(())),
     };
     let dead_letters = dead_letters.as_ref();
 
@@ -49,6 +54,7 @@ pub(super) async fn bind(
             })?,
         },
     };
+    postponed?;
     let durable = check_consumer(&api.settings, &found.config)?;
     if let Some(destination) = dead_letters {
         destination.check_unread(&api.settings.stream, &found.config)?;

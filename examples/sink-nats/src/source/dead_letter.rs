@@ -4,6 +4,8 @@
 //! source therefore moves the message itself: it publishes a copy, and terminates the original once
 //! a stream has acknowledged the copy.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use async_nats::HeaderMap;
 use dispatch_api::consume::{SourceError, SubscriptionPlan};
 use tokio::time::Instant;
@@ -14,14 +16,22 @@ use crate::sink::MESSAGE_ID;
 use crate::subject::check_publish_subject;
 
 /// The dead-letter policy of a subscription.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct DeadLetter {
     /// The number of deliveries after which a message is dead-lettered. At least 1.
     pub(super) max_attempts: u32,
     pub(super) subject: String,
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl DeadLetter {
+    /// The time of the latest copy, if it failed.
+    pub(super) fn failed_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.failed_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads the policy from a subscription plan. Returns `None` if the plan has none.
     ///
     /// # Errors
@@ -44,6 +54,7 @@ impl DeadLetter {
             SourceError::config("InvalidDeadLetter", format!("dead_letter {problem}"))
         })?;
         Ok(Some(Self {
+            failed_at: Mutex::default(),
             max_attempts,
             subject: subject.to_owned(),
         }))

@@ -11,6 +11,7 @@ use dispatch_api::SinkError;
 use dispatch_api::consume::{
     Delivery, Received, SettleError, Settlement, repeat_settlement_within,
 };
+use tokio::time::Instant;
 
 use super::api::{ConsumerApi, ReplyTo};
 use super::dead_letter::{DeadLetter, headers_of_copy};
@@ -56,6 +57,7 @@ impl NatsDelivery {
         let copied = self.copy(&policy.subject).await;
         let code = copied.as_ref().map_or_else(SinkError::code, |()| "");
         self.api.meter.dead_lettered(code);
+        *policy.failed_at() = copied.is_err().then(Instant::now);
         copied.map_err(SettleError::from)?;
         self.send_settlement(Settlement::Drop).await
     }
@@ -71,7 +73,7 @@ impl NatsDelivery {
     }
 
     async fn apply_settlement(&self, settlement: Settlement) -> Result<(), SettleError> {
-        if settlement != Settlement::Drop || !self.received.is_last_attempt() {
+        if settlement == Settlement::Ack || !self.received.is_last_attempt() {
             return self.send_settlement(settlement).await;
         }
         if self.received.lease().is_lost() {

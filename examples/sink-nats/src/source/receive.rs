@@ -71,6 +71,16 @@ impl Subscription for NatsSubscription {
         self.poller.limit_wait(limit);
     }
 
+    fn has_pending_dead_letters(&self) -> bool {
+        // The message returns after the ack wait, unless another subscriber has moved it.
+        let failed_at = self
+            .shared
+            .dead_letter
+            .as_ref()
+            .and_then(|it| *it.failed_at());
+        failed_at.is_some_and(|at| at.elapsed() / 2 < self.shared.durable.ack_wait)
+    }
+
     fn begin_shutdown(&self) {
         self.poller.begin_shutdown();
     }
@@ -158,7 +168,8 @@ impl Shared {
             format!(
                 "the consumer has reached its max_ack_pending of {limit}, which includes delayed \
                  retries, and withholds new messages ({withheld} pending): unless other \
-                 subscribers are busy, raise that limit or set max_attempts"
+                 subscribers are busy, raise that limit, or set max_attempts with a working \
+                 dead_letter"
             ),
         );
         if would_end {

@@ -9,7 +9,7 @@ use async_nats::HeaderMap;
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull, push};
 use async_nats::jetstream::stream;
 use dispatch_api::consume::{
-    Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, Source as _,
+    Consumer, ConsumerSettings, Delivery, Observer, Received, SettleError, Settlement, Source as _,
     SourceError, SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
@@ -588,4 +588,73 @@ async fn the_filter_of_an_existing_or_restored_consumer_can_exclude_the_dead_let
         source.open().await.unwrap();
         stream.delete_consumer("worker").await.unwrap();
     }
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn an_interest_stream_keeps_its_messages_while_the_dead_letter_stream_is_missing() {
+    let server = NatsServer::start("");
+    server
+        .create_stream_with(|it| it.retention = stream::RetentionPolicy::Interest)
+        .await;
+    let waiting = source(&server, |_| {}).max_attempts(1).dead_letter("dead");
+    assert_eq!(
+        waiting.open().await.unwrap_err().code(),
+        "DeadLetterMissing"
+    );
+
+    publish(&server, "meanwhile").await;
+
+    let delivery = next(&open(&server, |_| {}).await.unwrap()).await;
+    assert_eq!(delivery.received().body(), "meanwhile");
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_run_until_empty_reports_a_rejected_dead_letter_and_ends_once_it_is_stored() {
+    struct Failures(tokio::sync::watch::Sender<String>);
+
+    impl Observer for Failures {
+        fn receive_failed(&self, error: &SourceError, _: u64, _: Duration) {
+            self.0.send_replace(error.code().to_owned());
+        }
+    }
+
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    let dead = |max_message_size| stream::Config {
+        name: "DEAD".to_owned(),
+        subjects: vec!["dead".to_owned()],
+        max_message_size,
+        ..stream::Config::default()
+    };
+    let mut letters = server.create_stream_with(|it| *it = dead(5)).await;
+    publish(&server, "too large").await;
+
+    let (failures, mut code) = tokio::sync::watch::channel(String::new());
+    let mut settings = ConsumerSettings::default();
+    settings.until_empty = true;
+    let consumer = Consumer::new(settings).with_observer(Arc::new(Failures(failures)));
+    let source = source(&server, |it| it.ack_wait_ms = Some(3_000));
+    let subscription = source
+        .max_attempts(1)
+        .dead_letter("dead")
+        .open()
+        .await
+        .unwrap();
+    let running = consumer.run(subscription, async |_| Settlement::Retry, Stop::new());
+    let (report, _) = tokio::join!(soon(running), async {
+        soon(code.wait_for(|it| it == "DeadLettersPending"))
+            .await
+            .unwrap();
+        server
+            .jetstream()
+            .await
+            .update_stream(dead(-1))
+            .await
+            .unwrap()
+    });
+
+    assert_eq!((report.dead_lettered, report.unsettled), (0, 1));
+    assert_eq!(letters.info().await.unwrap().state.messages, 1);
 }
