@@ -232,12 +232,14 @@ impl Departure {
         is_open
     }
 
-    /// Records that the sink with this health has left the delivery's route.
-    pub(crate) fn leave_route(&self, health: &SinkHealth) {
+    /// Records that the sink with this health has left the delivery's route. Returns whether that has
+    /// recalled the delivery from the sink's queue.
+    pub(crate) fn leave_route(&self, health: &SinkHealth) -> bool {
         let mut progress = self.lock();
         if let Route::Current = progress.route {
             progress.route = Route::Left(health.clone());
         }
+        progress.stage == Stage::Queued && self.strand_if(&mut progress, SinkHealth::is_failing)
     }
 
     /// Recalls the delivery if its sink has left its route, and returns whether it has. A queue calls

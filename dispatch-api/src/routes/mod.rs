@@ -329,7 +329,7 @@ impl TenantRoutes {
         retired.drain(deadline).await
     }
 
-    /// Applies a change at once, at a cost that depends only on its size. See
+    /// Applies a change at once, at a cost that does not depend on the number of routes. See
     /// [`TenantRoutes::swap_tenant`].
     pub fn apply(&self, change: &RouteChange) -> Retired {
         self.apply_with(change, |_| ())

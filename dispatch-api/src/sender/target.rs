@@ -245,7 +245,7 @@ async fn attempt_routed(
 }
 
 impl Routed<'_> {
-    /// Makes one delivery. Returns `None` if the sink leaves the route before it has capacity.
+    /// Makes one delivery. Returns `None` if a swap has ended its wait for the sink.
     async fn deliver(
         &self,
         sink: &SinkGuard,
@@ -270,7 +270,13 @@ impl Routed<'_> {
         let result = match select(off_route, attempt).await {
             Either::Right((result, _)) => result,
             Either::Left(((), attempt)) if is_at_sink.load(Relaxed) => {
-                departure.inspect(|it| it.leave_route(sink.health()));
+                // A wrapper may be passing a delivery that was recalled earlier to its fallback.
+                let may_be_elsewhere =
+                    capacity.needs_caller && departure.is_some_and(Departure::is_recalled);
+                // The sink's next failure could come after the send's deadline.
+                if departure.is_some_and(|it| it.leave_route(sink.health())) && !may_be_elsewhere {
+                    return None;
+                }
                 attempt.await
             }
             Either::Left(_) => {

@@ -153,9 +153,7 @@ async fn a_discarded_send_is_logged_if_it_lacks_a_field_that_a_filter_reads() {
             .with_filter(Filter::parse(&json!({field: "paid"})).unwrap());
         let table = RouteTable::new().with_source("shop", [filtered], Default::default());
         let sender = Sender::for_routes(TenantRoutes::new(table), "shop");
-        let mut message = Outgoing::json(&json!({}))
-            .unwrap()
-            .attribute("kind", "paid");
+        let mut message = Outgoing::json(&json!({})).unwrap();
         if let Some(event_type) = event_type {
             message = message.event_type(event_type);
         }

@@ -171,7 +171,8 @@ async fn swap(
 /// destination can fail it.
 async fn health(State(app): State<Arc<App>>) -> (StatusCode, String) {
     match check(&app.routing.routes.sinks()).await {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Ok(unverified) if unverified.is_empty() => (StatusCode::OK, "ok\n".to_owned()),
+        Ok(unverified) => (StatusCode::OK, format!("not verified: {unverified:?}\n")),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{HostServices, Registry};
-use dispatch_api::routes::{NamedSink, RouteTable, SwapReport, TenantRoutes};
+use dispatch_api::routes::{NamedSink, RouteChange, RouteTable, TenantRoutes};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -60,8 +61,7 @@ impl Routing {
         moved.retain(|tenant, _| !next.config.tenants.contains_key(tenant));
         next.moved = moved;
 
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
-        applied(self.routes.swap(next.table()?, deadline).await)?;
+        self.apply(&RouteChange::replace_all(next.table()?))?;
         *current = next;
         Ok(())
     }
@@ -74,10 +74,26 @@ impl Routing {
             return Ok(false);
         };
 
-        let (sinks, deadline) = (Some(vec![sink.clone()]), Instant::now() + DRAIN_TIMEOUT);
-        applied(self.routes.swap_tenant(&tenant, sinks, deadline).await)?;
+        let table = RouteTable::new().with_tenant(&tenant, [sink.clone()]);
+        self.apply(&RouteChange::set(table))?;
         current.moved.insert(tenant, name);
         Ok(true)
+    }
+
+    /// Drains the old sinks in the background, so that a silent one delays no other change.
+    fn apply(&self, change: &RouteChange) -> Result<()> {
+        let retired = self.routes.apply(change);
+        let mut draining = Box::pin(retired.drain(Instant::now() + DRAIN_TIMEOUT));
+        let Some(report) = (&mut draining).now_or_never() else {
+            tokio::spawn(draining);
+            return Ok(());
+        };
+
+        // A change that rejects a sink has no effect, and nothing to drain.
+        match report.rejected.first_key_value() {
+            Some((name, error)) => bail!("sinks.{name}: {error}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -117,25 +133,19 @@ impl Plan {
 }
 
 /// Checks the sinks' destinations, and reports every failure. An inconclusive check passes: for
-/// example, credentials may permit sending and nothing else.
-pub(crate) async fn check(sinks: &[NamedSink]) -> Result<()> {
+/// example, credentials may permit sending and nothing else. Returns the names of those sinks.
+pub(crate) async fn check(sinks: &[NamedSink]) -> Result<Vec<&str>> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let results = join_all(sinks.iter().map(|sink| sink.check(deadline))).await;
 
-    let mut failures = Vec::new();
+    let (mut failures, mut unverified) = (Vec::new(), Vec::new());
     for (sink, result) in sinks.iter().zip(results) {
-        if let Some(Err(error)) = result {
-            failures.push(format!("sinks.{}: {error}", sink.name()));
+        match result {
+            Some(Ok(())) => {}
+            Some(Err(error)) => failures.push(format!("sinks.{}: {error}", sink.name())),
+            None => unverified.push(sink.name()),
         }
     }
     ensure!(failures.is_empty(), failures.join("; "));
-    Ok(())
-}
-
-/// A swap that rejects a sink changes nothing.
-fn applied(report: SwapReport) -> Result<()> {
-    match report.rejected.first_key_value() {
-        Some((name, error)) => bail!("sinks.{name}: {error}"),
-        None => Ok(()),
-    }
+    Ok(unverified)
 }

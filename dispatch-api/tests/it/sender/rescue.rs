@@ -184,3 +184,24 @@ async fn a_moved_tenant_does_not_wait_behind_the_large_hooks_of_others() {
 
     assert_eq!(new.numbers(), [7]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_after_a_failure_does_not_wait_for_the_next_one() {
+    let (old, new) = (Queue::new(|_| busy()), Queue::healthy());
+    let routes = Arc::new(TenantRoutes::new(table([named(
+        "old",
+        one_request_at_a_time(&old),
+    )])));
+    let sender = Sender::for_routes(Arc::clone(&routes), "github");
+    for number in 0..50 {
+        tokio::spawn(sender.send(hook(number, "acme")));
+    }
+
+    sleep(ROUND_TRIP * 5 / 4).await;
+    let sinks = Some(vec![named("new", new.sink(Ordering::None))]);
+    routes.swap_tenant("acme", sinks, Instant::now()).await;
+    sleep(ROUND_TRIP / 4).await;
+
+    // Ten sends are in their backoff, and ten in the second request.
+    assert_eq!(new.log().stored.len(), 30);
+}

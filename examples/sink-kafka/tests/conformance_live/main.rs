@@ -23,9 +23,13 @@ mod listener;
 #[path = "../conformance/producing.rs"]
 mod producing;
 mod settings;
+#[path = "../../../../sink-testkit/tests/shared/size.rs"]
+mod size;
 mod swaps;
 #[path = "../conformance/topics.rs"]
 mod topics;
+#[path = "../../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 #[path = "../conformance/wire.rs"]
 mod wire;
 

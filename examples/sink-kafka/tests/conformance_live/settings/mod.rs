@@ -3,10 +3,6 @@
 mod acls;
 mod owner;
 mod scenario;
-#[path = "../../../../../sink-testkit/tests/shared/size.rs"]
-mod size;
-#[path = "../../../../../sink-testkit/tests/shared/wait.rs"]
-mod wait;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,5 +188,7 @@ pub(crate) fn trials(topics: &Arc<Topics>, secure: Option<&Listener>) -> Vec<Tri
             Ok(())
         })
     };
-    size::first_or_all(QUICK_ROWS, rows()).map(trial).collect()
+    crate::size::first_or_all(QUICK_ROWS, rows())
+        .map(trial)
+        .collect()
 }

@@ -164,7 +164,7 @@ impl Owner {
             .create_partitions([&partitions], &AdminOptions::new())
             .await;
         created.unwrap().remove(0).unwrap();
-        super::wait::until("the new partitions", async || {
+        crate::wait::until("the new partitions", async || {
             self.beginnings(topic).count() == count
         })
         .await;

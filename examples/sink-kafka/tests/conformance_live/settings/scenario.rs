@@ -14,10 +14,10 @@ use sink_kafka::KafkaSink;
 use tokio::time::{Instant, timeout};
 
 use super::owner::{NAME, Owner, Record};
-use super::wait::{HANG_TIMEOUT, eventually, until};
 use super::{COMPACT, Change, Failing, Row};
 use crate::listener::Listener;
 use crate::topics::Topics;
+use crate::wait::{HANG_TIMEOUT, eventually, until};
 
 const PARTITIONS: i32 = 3;
 const FAILING_RECORDS: usize = 6;

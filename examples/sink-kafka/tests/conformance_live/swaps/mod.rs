@@ -5,12 +5,6 @@ mod destinations;
 mod link;
 #[path = "../../../../sink-nats/tests/live/server.rs"]
 mod nats;
-#[allow(clippy::duplicate_mod, reason = "private in `settings`")]
-#[path = "../../../../../sink-testkit/tests/shared/size.rs"]
-mod size;
-#[allow(clippy::duplicate_mod, reason = "private in `settings`")]
-#[path = "../../../../../sink-testkit/tests/shared/wait.rs"]
-mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,9 +22,9 @@ use tokio::time::{Instant, sleep};
 use {sink_http as _, sink_nats as _, sink_sqs as _};
 
 use self::destinations::Destinations;
-use self::size::sized;
-use self::wait::{HANG_TIMEOUT, until};
+use crate::size::sized;
 use crate::topics::Topics;
+use crate::wait::{HANG_TIMEOUT, until};
 
 const SOURCE: &str = "shop";
 const MOVED: &str = "acme";
