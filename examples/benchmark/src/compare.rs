@@ -49,6 +49,7 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
     pub(crate) fn run<Trial: Measurement>(
         &self,
         sdk: Client,
+        runs_in: fn(Client, Case) -> bool,
         measure: impl Fn(Command, Case) -> Result<Trial, Failure>,
     ) -> Result<Results<Trial>, Failure> {
         let own = std::env::current_exe()?;
@@ -64,7 +65,7 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
         let mut order: Vec<_> = systems.iter().enumerate().collect();
         for round in 1..=self.rounds {
             for (&case, row) in cases.iter().zip(&mut rows) {
-                for &(column, system) in &order {
+                for &(column, system) in order.iter().filter(|(_, it)| runs_in(it.client, case)) {
                     let mut command = Command::new(system.baseline.unwrap_or(&own));
                     command.args([Trial::SUBCOMMAND, &system.client.name(), &row.name]);
 

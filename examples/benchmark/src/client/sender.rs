@@ -1,6 +1,10 @@
 //! A `Sender` over sink-sqs, as an application uses it: raw payloads with one attribute.
 
-use dispatch_api::plugin::HostServices;
+use std::sync::Arc;
+
+use dispatch_api::message::HeaderForwarding;
+use dispatch_api::plugin::{BuiltSink, HostServices};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{Envelope, Outgoing, Sender};
 use sink_sqs::{SinkOptions, SqsSink};
 
@@ -11,6 +15,13 @@ use crate::Failure;
 /// Creates a sender with the defaults of `SqsSink::for_queue`.
 pub(crate) fn sender(queue_url: &str) -> Result<Sender, Failure> {
     Ok(Sender::new(application_sink(queue_url)?))
+}
+
+pub(crate) fn routed_sender(queue_url: &str) -> Result<Sender, Failure> {
+    let sink = BuiltSink::new(Arc::new(application_sink(queue_url)?));
+    let sinks = [NamedSink::new("queue", sink)];
+    let table = RouteTable::new().with_source("orders", sinks, HeaderForwarding::Default);
+    Ok(Sender::for_routes(TenantRoutes::new(table), "orders"))
 }
 
 pub(crate) fn application_sink(queue_url: &str) -> Result<SqsSink, Failure> {

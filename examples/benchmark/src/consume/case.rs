@@ -7,6 +7,9 @@ use clap::ValueEnum;
 use crate::client::queue_url;
 use crate::compare::Choice;
 
+/// The number of messages in a call of the `bulk` case.
+pub(super) const BULK_SIZE: usize = 500;
+
 /// A named workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum Case {
@@ -38,6 +41,8 @@ pub(crate) enum Case {
     FifoBatches,
     /// As `fifo-redrive`, with `fifo_batches = true`
     FifoRedriveBatches,
+    /// 20 ms, one call of 50 ms for each 500 messages
+    Bulk,
 }
 
 /// The messages in the queue.
@@ -81,6 +86,7 @@ impl Case {
             Self::FifoRedrive | Self::FifoRedriveBatches => {
                 (20, 20, 5, Messages::Fifo { redrive: true })
             }
+            Self::Bulk => (20, 1, 50, Messages::Backlog),
         };
         Workload {
             round_trip: Duration::from_millis(round_trip_ms),
@@ -95,6 +101,10 @@ impl Case {
 impl Choice for Case {
     fn title(self) -> String {
         let workload = self.workload();
+        let handlers = match self {
+            Self::Bulk => format!("batches of {BULK_SIZE}, calls"),
+            _ => format!("{} handlers", workload.handlers),
+        };
         let messages = match workload.messages {
             Messages::Backlog => "",
             Messages::Hooks => ", 7 attributes",
@@ -109,9 +119,8 @@ impl Choice for Case {
         };
 
         format!(
-            "{} ms, {} handlers of {} ms{messages}{batches}",
+            "{} ms, {handlers} of {} ms{messages}{batches}",
             workload.round_trip.as_millis(),
-            workload.handlers,
             workload.mean_handler_time.as_millis()
         )
     }

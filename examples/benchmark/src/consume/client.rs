@@ -1,7 +1,9 @@
 //! The process that consumes during a trial.
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use dispatch_api::consume::{
@@ -9,12 +11,15 @@ use dispatch_api::consume::{
 };
 use dispatch_api::plugin::HostServices;
 use sink_sqs::{QueueOptions, SqsQueue};
+use tokio::time::sleep;
 
-use super::case::{Case, Workload};
+use super::case::{BULK_SIZE, Case, Workload};
 use crate::Failure;
 use crate::client::{KEY_ID, REGION, SECRET, endpoint};
 use crate::compare::Choice;
 use crate::meter::process_cpu;
+
+const BULK_WAIT: Duration = Duration::from_secs(1);
 
 /// A consumer that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
@@ -23,8 +28,22 @@ pub(crate) enum Client {
     Batched,
     /// sink-sqs with one request per settlement
     Each,
+    /// sink-sqs with `Consumer::run_batches_until`, only in `bulk`
+    BatchHandler,
+    /// sink-sqs with a loop over `SqsQueue::receive`, only in `bulk`
+    Receive,
     /// aws-sdk-sqs: tasks that each receive, handle and delete a batch
     Sdk,
+}
+
+impl Client {
+    pub(super) fn runs_in(self, case: Case) -> bool {
+        match self {
+            Self::Batched | Self::Each => case != Case::Bulk,
+            Self::BatchHandler | Self::Receive => case == Case::Bulk,
+            Self::Sdk => true,
+        }
+    }
 }
 
 impl Choice for Client {
@@ -32,6 +51,8 @@ impl Choice for Client {
         String::from(match self {
             Self::Batched => "`batch_settlement = true`",
             Self::Each => "Default settlement",
+            Self::BatchHandler => "Batch handler",
+            Self::Receive => "`receive` loop",
             Self::Sdk => "SDK loop",
         })
     }
@@ -63,6 +84,12 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         match client {
             Client::Batched => consume(&endpoint, workload, true).await,
             Client::Each => consume(&endpoint, workload, false).await,
+            Client::BatchHandler => handle_batches(&endpoint, workload).await,
+            Client::Receive => receive_batches(&endpoint, workload).await,
+            #[cfg(feature = "peers")]
+            Client::Sdk if options.case == Case::Bulk => {
+                super::sdk::consume_bulk(&endpoint, workload).await
+            }
             #[cfg(feature = "peers")]
             Client::Sdk => super::sdk::consume(&endpoint, workload).await,
             #[cfg(not(feature = "peers"))]
@@ -73,14 +100,18 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     tokio::runtime::Runtime::new()?.block_on(consuming)
 }
 
-async fn consume(endpoint: &str, workload: Workload, in_batches: bool) -> Result<(), Failure> {
+fn queue(endpoint: &str, workload: Workload, in_batches: bool) -> Result<SqsQueue, Failure> {
     let options = QueueOptions {
         access_key_id: Some(KEY_ID.to_owned()),
         secret_access_key: Some(SECRET.to_owned()),
         batch_settlement: Some(in_batches),
         ..QueueOptions::new(workload.queue_url(endpoint), REGION)
     };
-    let queue = SqsQueue::new(options, &HostServices::new())?.fifo_batches(workload.fifo_batches);
+    Ok(SqsQueue::new(options, &HostServices::new())?.fifo_batches(workload.fifo_batches))
+}
+
+async fn consume(endpoint: &str, workload: Workload, in_batches: bool) -> Result<(), Failure> {
+    let queue = queue(endpoint, workload, in_batches)?;
     let subscription = queue.open(&SubscriptionPlan::default()).await?;
     let mut settings = ConsumerSettings::default();
     settings.concurrency = NonZeroUsize::new(workload.handlers).ok_or("a case has handlers")?;
@@ -92,4 +123,26 @@ async fn consume(endpoint: &str, workload: Workload, in_batches: bool) -> Result
         .run(subscription, handler, Stop::new())
         .await;
     Ok(())
+}
+
+async fn handle_batches(endpoint: &str, workload: Workload) -> Result<(), Failure> {
+    let queue = queue(endpoint, workload, true)?;
+    let handler = async move |_: Vec<Received>| {
+        sleep(workload.mean_handler_time).await;
+        Ok(())
+    };
+
+    Consumer::default()
+        .run_batches_until(queue, BULK_SIZE, BULK_WAIT, handler, pending::<()>())
+        .await?;
+    Ok(())
+}
+
+async fn receive_batches(endpoint: &str, workload: Workload) -> Result<(), Failure> {
+    let queue = queue(endpoint, workload, true)?;
+    loop {
+        let batch = queue.receive(BULK_SIZE, BULK_WAIT).await?;
+        sleep(workload.mean_handler_time).await;
+        batch.ack().await?;
+    }
 }

@@ -30,7 +30,9 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let length = Duration::from_secs(options.seconds);
     let measure = |client, case| Trial::run(client, case, length);
-    let results = options.comparison.run(Client::Sdk, measure)?;
+    let results = options
+        .comparison
+        .run(Client::Sdk, Client::runs_in, measure)?;
 
     results.print("Messages per second:", Trial::rate);
     results.print("Requests per message:", Trial::requests);
@@ -38,6 +40,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     results.print(
         "Mean time from the response to a receive until the delete request, ms:",
         Trial::delete_ms,
+    );
+    results.print(
+        "Most messages received but not deleted:",
+        Trial::max_in_flight,
     );
     Ok(())
 }

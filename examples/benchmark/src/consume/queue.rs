@@ -24,6 +24,7 @@ pub(super) struct Counts {
     pub(super) deleted: u64,
     /// The sum of the times for which messages have been received but not deleted.
     pub(super) in_flight_time: Duration,
+    pub(super) max_in_flight: u32,
 }
 
 /// A server on a thread of this process. It stops when dropped.
@@ -42,13 +43,14 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Locks the ledger, and brings its sum of times up to date.
+    /// Locks the ledger, and brings its counts up to date.
     fn lock(ledger: &Mutex<Self>) -> MutexGuard<'_, Self> {
         let mut ledger = ledger.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let elapsed = now - std::mem::replace(&mut ledger.updated_at, now);
         let in_flight_time = elapsed * ledger.in_flight;
         ledger.counts.in_flight_time += in_flight_time;
+        ledger.counts.max_in_flight = ledger.counts.max_in_flight.max(ledger.in_flight);
         ledger
     }
 }

@@ -1,10 +1,10 @@
-//! The usual consumer loop with `aws-sdk-sqs`. It verifies no digest and extends no lease.
+//! The usual consumer loops with `aws-sdk-sqs`. They verify no digest and extend no lease.
 
 use aws_sdk_sqs::Client;
 use aws_sdk_sqs::types::{DeleteMessageBatchRequestEntry, Message, MessageSystemAttributeName};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 
-use super::case::Workload;
+use super::case::{BULK_SIZE, Workload};
 use crate::Failure;
 use crate::client::sdk::{MAX_BATCH, config};
 use crate::client::workers;
@@ -35,6 +35,24 @@ pub(super) async fn consume(endpoint: &str, workload: Workload) -> Result<(), Fa
         }
     })
     .await
+}
+
+/// Fills a batch with one poll at a time, handles it, and deletes it with concurrent requests.
+pub(super) async fn consume_bulk(endpoint: &str, workload: Workload) -> Result<(), Failure> {
+    let client = Client::from_conf(config(endpoint));
+    let queue_url = workload.queue_url(endpoint);
+
+    loop {
+        let mut responses = Vec::new();
+        for _ in 0..BULK_SIZE / MAX_BATCH {
+            responses.push(receive(&client, &queue_url, i32::try_from(MAX_BATCH)?).await?);
+        }
+
+        tokio::time::sleep(workload.mean_handler_time).await;
+
+        let delete = |messages| delete(&client, &queue_url, messages);
+        try_join_all(responses.into_iter().map(delete)).await?;
+    }
 }
 
 /// Receives what `sink-sqs` receives: the bodies and all attributes.

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::case::Case;
+use super::case::{BULK_SIZE, Case};
 use super::queue::MockQueue;
 use crate::Failure;
 use crate::compare::Measurement;
@@ -16,6 +16,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// In a shorter trial, one batch more or less would decide the rate of slow handlers.
 const MIN_HANDLER_TIMES: u32 = 10;
 
+const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The differences between the end of the warm-up and the end of the trial.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Trial {
@@ -24,6 +26,8 @@ pub(super) struct Trial {
     cpu: Duration,
     elapsed: Duration,
     in_flight_time: Duration,
+    /// Includes the warm-up.
+    max_in_flight: u32,
 }
 
 impl Trial {
@@ -47,8 +51,10 @@ impl Trial {
         };
 
         sleep(WARM_UP);
+        finish_batch(&queue, case)?;
         let (cpu_before, before, began) = (cpu()?, queue.counts(), Instant::now());
         sleep(length.max(workload.mean_handler_time * MIN_HANDLER_TIMES));
+        finish_batch(&queue, case)?;
         let (cpu_after, after, elapsed) = (cpu()?, queue.counts(), began.elapsed());
         if after.deleted == before.deleted {
             return Err("the client deleted no message".into());
@@ -59,6 +65,7 @@ impl Trial {
             cpu: cpu_after - cpu_before,
             elapsed,
             in_flight_time: after.in_flight_time - before.in_flight_time,
+            max_in_flight: after.max_in_flight,
         })
     }
 
@@ -73,6 +80,25 @@ impl Trial {
     pub(super) fn delete_ms(&self) -> f64 {
         self.in_flight_time.as_secs_f64() * 1e3 / self.deleted
     }
+
+    pub(super) fn max_in_flight(&self) -> f64 {
+        self.max_in_flight.into()
+    }
+}
+
+/// Waits until a batch of `bulk` is deleted. One can take a second, so a partial batch would distort
+/// the figures.
+fn finish_batch(queue: &MockQueue, case: Case) -> Result<(), Failure> {
+    let batches = || queue.counts().deleted / BULK_SIZE as u64;
+    let (before, began) = (batches(), Instant::now());
+
+    while case == Case::Bulk && batches() == before {
+        if began.elapsed() > BATCH_TIMEOUT {
+            return Err("the client did not finish its batch".into());
+        }
+        sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 impl Measurement for Trial {

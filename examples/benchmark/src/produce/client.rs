@@ -14,7 +14,7 @@ use super::case::{Case, Workload};
 use super::producer::{Batch, Producer};
 use crate::Failure;
 use crate::client::endpoint;
-use crate::client::sender::{application_sink, as_outgoing, sender};
+use crate::client::sender::{application_sink, as_outgoing, routed_sender, sender};
 use crate::compare::Choice;
 use crate::latency;
 use crate::meter::process_cpu;
@@ -27,6 +27,8 @@ pub(crate) enum Client {
     Sender,
     /// The same with `SqsSink::plain`, which adds no attributes
     Plain,
+    /// As `sender`, with `Sender::for_routes` and a route to that sink
+    Routed,
     /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers or each FIFO group
     Sdk,
 }
@@ -36,6 +38,7 @@ impl Choice for Client {
         String::from(match self {
             Self::Sender => "`Sender`",
             Self::Plain => "`Sender`, plain",
+            Self::Routed => "`Sender`, routed",
             Self::Sdk => "SDK loop",
         })
     }
@@ -92,6 +95,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
                 let sink = application_sink(&queue_url)?.plain();
                 measure(Sender::new(sink), workload).await
             }
+            Client::Routed => measure(routed_sender(&queue_url)?, workload).await,
             #[cfg(feature = "peers")]
             Client::Sdk => measure(super::sdk::Sdk::new(&endpoint, workload), workload).await,
             #[cfg(not(feature = "peers"))]

@@ -16,7 +16,7 @@ use crate::compare::{Comparison, Measurement as _};
 pub(crate) type Options = Comparison<Case, Client>;
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let results = options.run(Client::Sdk, Trial::run)?;
+    let results = options.run(Client::Sdk, |_, _| true, Trial::run)?;
 
     results.print("Messages per second:", Trial::rate);
     results.print("Duration of a send, p99, ms:", Trial::p99_ms);
