@@ -261,11 +261,15 @@ impl Breaker {
             (State::Closed(first), verdict) => {
                 first.finish(ticket, verdict);
                 if let Some(opened_by) = first.end_of_failed_row() {
+                    // The messages of a bad group's batch reach their last attempts together, which
+                    // does not show that other messages have none to save.
+                    let had_one_attempt =
+                        |it: &Identity| it.is_last && (it.is_first || !self.has_succeeded);
                     self.state = State::Open {
                         opened_by,
                         bypass_at: now.checked_add(self.limit),
                         probes: Probes::new(now),
-                        is_probing_only: first.failed.values().all(|it| it.is_last),
+                        is_probing_only: first.failed.values().all(had_one_attempt),
                     };
                 }
             }

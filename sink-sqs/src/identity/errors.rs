@@ -17,6 +17,9 @@ pub(super) const APPLICATION: &str = "the application's provider";
 pub(super) const PROCESS_FAILED: &str = "the profile's credential_process failed: run its command \
     to see why; its output is withheld because it may contain secrets";
 
+const SET_KEYS: &str = "; set access_key_id and secret_access_key in the options, or \
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment";
+
 /// The code of a request whose role is waiting for its turn at STS.
 pub(crate) const PENDING: &str = "CredentialsPending";
 
@@ -25,11 +28,13 @@ pub(super) fn unavailable(text: impl Into<Cow<'static, str>>) -> SinkError {
 }
 
 pub(super) fn no_credentials(why: &str) -> SinkError {
-    let text = format!(
-        "{HOST_STEP}: no credentials: {why}; set access_key_id and secret_access_key in the \
-         options, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment"
-    );
+    let text = format!("{HOST_STEP}: no credentials: {why}{SET_KEYS}");
     SinkError::transient(Outcome::NotStored, "NoCredentials", text)
+}
+
+/// Makes a `NoCredentials` error retryable, and removes its advice to configure keys.
+pub(super) fn no_longer_found(missing: &SinkError) -> SinkError {
+    unavailable(missing.text().replace(SET_KEYS, ""))
 }
 
 pub(super) fn invalid_credentials(why: &str) -> SinkError {

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::backend::Backend;
 use super::cache::Source;
-use super::errors::{PROCESS_FAILED, host_timed_out, invalid_credentials};
+use super::errors::{PROCESS_FAILED, host_timed_out, invalid_credentials, no_longer_found};
 use crate::credentials::{Credentials, TOKEN_RULE, is_token};
 use crate::host_identity::HostIdentity;
 
@@ -49,11 +49,15 @@ impl Source for HostSource {
         let found = timeout(LOAD_TIMEOUT, self.find()).await;
         let found = found.map_err(|_| host_timed_out(LOAD_TIMEOUT))?;
 
-        // A process that has worked may recover by itself. Any other usually needs a login.
+        // A source that has worked may recover by itself. Any other usually needs setup or a login.
         let has_succeeded = self.has_succeeded.fetch_or(found.is_ok(), Relaxed);
         match found {
             Err(error) if !has_succeeded && error.text().ends_with(PROCESS_FAILED) => {
                 Err(error.lasting())
+            }
+            // The SDK reports silent instance metadata as an absence of credentials.
+            Err(error) if has_succeeded && error.code() == "NoCredentials" => {
+                Err(no_longer_found(&error))
             }
             found => found,
         }

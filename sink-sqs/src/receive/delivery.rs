@@ -26,8 +26,9 @@ pub(super) struct SettleContext {
     /// Gives every settlement the same jitter, so that those of a failed request also share its
     /// retries.
     pub(super) jitter_seed: u64,
-    /// Keeps the polls and extensions running while the subscription or a delivery exists.
-    pub(super) _thread: Arc<RuntimeThread>,
+    pub(super) is_fifo: bool,
+    /// Runs the polls, extensions and settlements while the subscription or a delivery exists.
+    pub(super) thread: Arc<RuntimeThread>,
 }
 
 impl SettleContext {
@@ -95,11 +96,20 @@ impl SqsDelivery {
         asked.min(allowed)
     }
 
-    /// Settles the message, and records the result.
-    async fn finish(&self, settlement: Settlement, may_defer: bool) -> Result<(), SettleError> {
-        let result = self.carry_out(settlement, may_defer).await;
+    /// Settles the message on the subscription's thread, which no handler can block, and records
+    /// the result.
+    async fn finish(
+        self: Box<Self>,
+        settlement: Settlement,
+        may_defer: bool,
+    ) -> Result<(), SettleError> {
+        let context = Arc::clone(&self.context);
+        // Boxing keeps this large future from being copied into each one that wraps it.
+        let settling = Box::pin(async move { self.carry_out(settlement, may_defer).await });
+        let result = context.thread.run_eagerly(settling).await;
+
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
-        let telemetry = &self.context.settler.queue.api.telemetry;
+        let telemetry = &context.settler.queue.api.telemetry;
         telemetry.settled(settlement.as_str(), code);
         result
     }
@@ -131,8 +141,10 @@ impl SqsDelivery {
             receipt_handle: Arc::clone(&self.receipt_handle),
             visibility_timeout: self.visibility_timeout(settlement),
         };
+        // A FIFO queue refuses an expired receipt handle, so a late change harms no other receiver.
         let hidden_for = change
             .visibility_timeout
+            .filter(|_| !self.context.is_fifo)
             .map_or(Duration::MAX, Duration::from_secs);
         let until = self.received.lease().until();
         let services = settler.queue.api.services.clone();

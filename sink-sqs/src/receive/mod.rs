@@ -78,9 +78,9 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// | `Drop` | `DeleteMessage` | The message is deleted. |
 /// | None | None | The message becomes visible when its visibility timeout expires. |
 ///
-/// A failed visibility change is retried too. If it may have taken effect, the retries end with its
-/// delay, because another receiver may then have the message. After a failed settlement, the
-/// message may stay hidden until its visibility timeout expires.
+/// A failed visibility change is retried too. On a standard queue, if it may have taken effect, the
+/// retries end with its delay, because another receiver may then have the message. After a failed
+/// settlement, the message may stay hidden until its visibility timeout expires.
 ///
 /// On the last attempt that a redrive policy allows, `RetryAfter` and `Drop` make the message
 /// visible immediately instead. The next receive then moves it to the dead-letter queue.
@@ -132,8 +132,9 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// or dropped.
 ///
 /// A subscription works on any Tokio runtime. It polls and extends visibility timeouts on its own
-/// thread, so this work continues if a caller's runtime becomes idle or shuts down. In a test with
-/// a paused clock, it uses the caller's runtime instead.
+/// thread, so this work continues if a caller's runtime is blocked, becomes idle or shuts down. A
+/// settlement that has begun continues there too, unless its future is dropped. In a test with a
+/// paused clock, the subscription uses the caller's runtime instead.
 ///
 /// A shutdown waits for the open polls for up to `wait_ms`, or until its deadline. A message that
 /// is retried or released during that time stays hidden until the polls have ended. Otherwise one

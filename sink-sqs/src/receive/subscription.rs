@@ -92,7 +92,8 @@ impl SqsSubscription {
                 .of(Duration::from_secs(1))
                 .subsec_nanos()
                 .into(),
-            _thread: thread,
+            is_fifo,
+            thread,
         };
 
         let receiver = Arc::new(MessageReceiver {

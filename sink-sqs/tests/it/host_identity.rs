@@ -126,6 +126,40 @@ async fn a_providers_failure_is_transient_and_names_the_provider() {
 }
 
 #[tokio::test]
+async fn missing_credentials_are_retried_only_if_they_have_loaded_before() {
+    fn missing(_: usize) -> provider::Result {
+        Err(CredentialsError::not_loaded("sealed"))
+    }
+
+    type Case = (fn(usize) -> provider::Result, &'static str);
+    let cases: [Case; 2] = [
+        (missing, "NoCredentials"),
+        (
+            |call| {
+                if call == 1 {
+                    session(call)
+                } else {
+                    missing(call)
+                }
+            },
+            "CredentialsUnavailable",
+        ),
+    ];
+    for (provide, code) in cases {
+        let app = App::new(provide).await;
+        let body = json!({"__type": "ExpiredTokenException"});
+        let expired = Fault::answer(Answer::json(StatusCode::FORBIDDEN, &body));
+        app.server.fault(None, expired.always());
+
+        let error = app.sink().deliver(&envelope(), &ctx()).await.unwrap_err();
+
+        // A sender retries neither `NoCredentials` nor a lasting error.
+        assert_eq!((error.code(), error.is_lasting()), (code, false));
+        assert!(error.text().ends_with("sealed"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn expired_keys_are_lasting_only_without_an_expiry_and_if_a_reload_returns_them() {
     fn without_expiry(number: usize) -> Credentials {
         Credentials::new(format!("KEY{number}"), "secret", None, None, "vault")

@@ -136,6 +136,41 @@ async fn a_retry_with_an_unknown_outcome_is_repeated_only_within_its_delay() {
 }
 
 #[tokio::test]
+async fn on_a_fifo_queue_a_retry_with_an_unknown_outcome_is_repeated_beyond_its_delay() {
+    count_only_idle_time();
+    for (fault, delay) in [
+        (Fault::answer(Answer::error(ErrorCode::InternalFailure)), 0),
+        (Fault::reset(), 0),
+        (Fault::silence(), 1),
+    ] {
+        let queue = Consuming::fifo().await;
+        queue.send_to_group("group", "hook").await;
+        let subscription = queue.open_as(|it| it.timeout_ms = Some(1_000)).await;
+        let delivery = receive_one(&subscription).await;
+        queue.server.fault(CHANGE, fault);
+
+        delivery.retry_after(delay * SECOND).await.unwrap();
+        assert_eq!(queue.changes(), [u64::from(delay); 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_release_does_not_take_a_fifo_message_from_its_next_receiver() {
+    count_only_idle_time();
+    let queue = Consuming::fifo().await;
+    queue.send_to_group("group", "hook").await;
+    let subscription = queue.open_as(|it| it.timeout_ms = Some(500)).await;
+    let hold = queue.server.hold_answer(CHANGE);
+    let release = tokio::spawn(receive_one(&subscription).await.give_back());
+    hold.arrived().await;
+
+    let _next = receive_one(&subscription).await;
+
+    assert_eq!(kinds(&[release.await.unwrap()]), ["lost"]);
+    assert!(!queue.is_visible());
+}
+
+#[tokio::test]
 async fn a_settlement_that_fails_for_good_says_whether_it_may_have_taken_effect() {
     let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
     let throttled = Fault::answer(Answer::error(ErrorCode::RequestThrottled));
@@ -211,6 +246,8 @@ async fn settle_all(
 
 #[tokio::test]
 async fn gathered_settlements_are_one_call_of_ten_with_one_answer_each() {
+    // On this clock, no other thread sends a request before all ten are queued.
+    count_only_idle_time();
     let kinds = [
         (Settlement::Ack, Operation::DeleteMessageBatch, 0),
         (
@@ -235,6 +272,8 @@ async fn gathered_settlements_are_one_call_of_ten_with_one_answer_each() {
 
 #[tokio::test]
 async fn each_gathered_settlement_has_its_own_answer() {
+    // On this clock, no other thread sends a request before all ten are queued.
+    count_only_idle_time();
     let queue = Consuming::standard().await;
     let deliveries = gathered(&queue).await;
     let fault = Fault::entries(|index, _| match index {

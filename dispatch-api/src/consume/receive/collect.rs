@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::rounds::Round;
 use super::state::Reservation;
 use super::{Deliveries, Poller};
-use crate::contract::error::ErrorClass;
+use crate::contract::error::{ErrorChain, ErrorClass};
 use crate::contract::source::error::SourceError;
 use crate::contract::source::received_batch::Batch;
 
@@ -26,7 +26,8 @@ const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Poller {
     /// Waits up to `wait` for a first message, and then collects more with one-second polls until
     /// it has `max`, `wait` has elapsed, or a poll is empty or fails. It awaits its last polls.
-    /// With a [known request size](Self::with_max_receive), a backlog gets concurrent polls.
+    /// With a [known request size](Self::with_max_receive), a backlog gets concurrent polls while
+    /// they are quick.
     ///
     /// With [group locks](Self::with_group_locks), it returns the first poll's messages.
     ///
@@ -36,7 +37,7 @@ impl Poller {
     /// # Errors
     ///
     /// Returns `Permanent` with code `InvalidArgument` if `max` is 0, and the errors of
-    /// [`receive`](Self::receive) if nothing has been collected.
+    /// [`receive`](Self::receive) if nothing has been collected. Later errors are logged.
     pub async fn receive_batch(&self, max: usize, wait: Duration) -> Result<Batch, SourceError> {
         let max = nonzero(max)?;
 
@@ -52,10 +53,11 @@ impl Poller {
             return Ok(Batch::new(collected));
         }
 
-        let mut round = Round::first(self.max_receive).next(&[collected.len()]);
+        let mut round = Round::first(self.max_receive).next(&[collected.len()], began.elapsed());
         while let Some(room) = NonZeroUsize::new(max.get() - collected.len())
             && began.elapsed() < wait
         {
+            let round_began = Instant::now();
             let earlier = Reservation::new(&self.shared, collected, COLLECTED_RESERVATION);
             let limits = round.limits(room).into_iter();
             let responses = join_all(limits.map(|max| self.reserve_more(max))).await;
@@ -70,7 +72,7 @@ impl Poller {
             if counts.contains(&0) {
                 break;
             }
-            round = round.next(&counts);
+            round = round.next(&counts, round_began.elapsed());
         }
         Ok(Batch::new(collected))
     }
@@ -89,6 +91,14 @@ impl Poller {
     /// Reserves a response as it arrives, so that a cancellation during its round loses nothing.
     async fn reserve_more(&self, max: NonZeroUsize) -> Reservation<'_> {
         let polled = self.receive_within(max, Some(COLLECTING_WAIT)).await;
+        if let Err(error) = &polled
+            && !self.shared.state().is_closed
+            && let Some(count) = self.collecting_failed.due()
+        {
+            let error = ErrorChain(error);
+            tracing::warn!(count, %error, "a poll failed; returning the messages collected so far");
+        }
+
         // If an error lasts, the next call reports it.
         let deliveries = polled.unwrap_or_default();
         Reservation::new(&self.shared, deliveries, COLLECTED_RESERVATION)

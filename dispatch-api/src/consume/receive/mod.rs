@@ -27,6 +27,8 @@ use self::state::{Call, Shared, Step};
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::error::SourceError;
 use crate::plugin::PerRuntime;
+use crate::plugin::runtime_thread::is_clock_real;
+use crate::support::rate_limited_log::RateLimitedLog;
 
 type Deliveries = Vec<Box<dyn Delivery>>;
 /// Takes the maximum number of messages, and the call's own limit on the wait time.
@@ -86,6 +88,7 @@ pub struct Poller {
     runtime: Option<Handle>,
     /// See [`Poller::with_max_receive`].
     max_receive: Option<NonZeroUsize>,
+    collecting_failed: RateLimitedLog,
 }
 
 impl Poller {
@@ -110,6 +113,7 @@ impl Poller {
             releasers: PerRuntime::new(),
             runtime: None,
             max_receive: None,
+            collecting_failed: RateLimitedLog::new(),
         }
     }
 
@@ -282,21 +286,6 @@ impl fmt::Debug for Poller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Poller").finish_non_exhaustive()
     }
-}
-
-/// Whether the current runtime's clock has never been paused.
-#[expect(clippy::disallowed_methods, reason = "it compares the two clocks")]
-fn is_clock_real() -> bool {
-    let (before, now) = (std::time::Instant::now(), Instant::now().into_std());
-    if !(before..=std::time::Instant::now()).contains(&now) {
-        return false;
-    }
-
-    // Real time may just be passing a paused clock, so the clock must also advance.
-    while std::time::Instant::now() == now {
-        std::hint::spin_loop();
-    }
-    Instant::now().into_std() > now
 }
 
 /// Repeats a request while all its messages are unusable, since the queue is not empty then.

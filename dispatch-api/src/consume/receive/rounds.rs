@@ -1,8 +1,12 @@
 //! Decides how many polls a collecting call makes at once.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 const MAX_POLLS: usize = 32;
+
+/// A slower round may have filled the link, on which more polls would time out together.
+const QUICK_ROUND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(super) struct Round {
@@ -23,7 +27,7 @@ impl Round {
     }
 
     /// Returns the round that follows responses with these numbers of messages.
-    pub(super) fn next(self, counts: &[usize]) -> Self {
+    pub(super) fn next(self, counts: &[usize], took: Duration) -> Self {
         // A poll that had to wait returns one message. The average alone would hide such polls
         // behind one full response, and a steady stream would cost several times the requests.
         let singles = counts.iter().filter(|count| **count == 1).count();
@@ -36,7 +40,7 @@ impl Round {
 
         Self {
             size: self.size,
-            polls: if has_backlog {
+            polls: if has_backlog && took <= QUICK_ROUND {
                 MAX_POLLS.min(2 * self.polls)
             } else {
                 1
@@ -70,7 +74,7 @@ mod tests {
             (&[10], 2),
             (&[5, 2], 4),
         ] {
-            round = round.next(counts);
+            round = round.next(counts, Duration::ZERO);
             assert_eq!(round.limits(NonZeroUsize::MAX).len(), polls, "{counts:?}");
         }
     }

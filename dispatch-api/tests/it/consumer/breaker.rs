@@ -424,3 +424,34 @@ async fn one_broken_consumer_of_four_delays_no_fifo_message_for_over_a_minute() 
     ];
     assert_eq!(misses, [0, 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn with_fifo_batches_a_bad_group_does_not_delay_another() {
+    let mut wait = Measurements::default();
+    for case in cases() {
+        let case = Case {
+            // With seeds 3 and 4, good messages arrive between the probes of an open breaker.
+            seed: case.seed + 2,
+            kind: Kind::FifoBatches { groups: 2 },
+            concurrency: 8,
+            failure_ms: 0,
+            ..case
+        };
+        // The bad group has a backlog, and the good one a message every 5 to 15 seconds.
+        let (mut random, mut arrivals, mut next) = (case.random(), Vec::new(), Duration::ZERO);
+        for _ in 0..100 {
+            arrivals.extend([next, SECOND]);
+            next += random.u32(5..=15) * SECOND;
+        }
+
+        let outcome = case.run(&arrivals, |number| number % 2 == 1).await;
+
+        assert_eq!(outcome.acked_after.len(), 100, "{case:?}");
+        let waits = outcome
+            .acked_after
+            .iter()
+            .map(|(number, after)| *after - arrivals[*number]);
+        wait.0.push((waits.max().unwrap().as_secs(), case));
+    }
+    assert_eq!(wait.count_above(0, "a bad group: seconds of waiting"), 0);
+}
