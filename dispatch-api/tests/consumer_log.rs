@@ -4,11 +4,15 @@
 //! subscribers that are installed and removed beside other tests race with that cache.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
+#[path = "consumer_log/blocking.rs"]
+mod blocking;
 #[path = "consumer_log/filters.rs"]
 mod filters;
 #[allow(dead_code, reason = "shared with the other tests of the consumer")]
 #[path = "it/consumer/support.rs"]
 mod support;
+#[path = "../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 use std::io;
 use std::sync::{Arc, Mutex};

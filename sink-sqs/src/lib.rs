@@ -77,7 +77,7 @@
 //! Missing credentials cause a transient error, and a warning once a minute. A `Dispatcher` retries
 //! all of the following, but a `Sender` and the calls of [`SqsQueue`] fail promptly:
 //!
-//! - Missing credentials, an invalid profile or an expired SSO login.
+//! - Credentials that have never been found, an invalid profile or an expired SSO login.
 //! - A failure of a `credential_process` that has never succeeded. After a success, its failures
 //!   are retried. The error never quotes the output of the process, so run its command to see
 //!   the cause, such as an expired login.
@@ -172,8 +172,8 @@ use std::sync::Arc;
 use dispatch_api::Sink;
 use dispatch_api::consume::SourcePlugin;
 pub use dispatch_api::consume::{
-    Batch, Consumer, ConsumerReport, ConsumerSettings, Delivery, Lease, PayloadError, Received,
-    SettleError, Settlement, Source, SourceError, SourceExt,
+    Batch, Consumer, ConsumerHealth, ConsumerReport, ConsumerSettings, Delivery, Lease,
+    PayloadError, Received, SettleError, Settlement, Source, SourceError, SourceExt,
 };
 use dispatch_api::plugin::{Fingerprint, SinkPlugin};
 pub use dispatch_api::plugin::{HostServices, Problems};

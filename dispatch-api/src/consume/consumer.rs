@@ -7,12 +7,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::Instrument as _;
 
 use super::driver::{Driver, Origin};
 use super::fallible::Fallible;
 use super::handler::{Handler, Observer};
+use super::health::ConsumerHealth;
 use super::log::LogObserver;
 use super::outage::Outage;
 use super::settings::{ConsumerReport, ConsumerSettings};
@@ -45,8 +47,10 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// ```
 ///
 /// A handler is cancelled after [`handler_timeout`](Self::handler_timeout), which is five minutes
-/// by default. Its logs are in a span with the message's id.
+/// by default. Its logs are in a span with the message's id. A handler that blocks its thread cannot
+/// be cancelled: it keeps its message, and the consumer logs a warning.
 ///
+/// To handle many messages in one call, use [`run_batches_until`](Self::run_batches_until).
 /// To choose each [`Settlement`](super::Settlement) yourself, pass a [`Handler`] to
 /// [`run_source`](Self::run_source).
 ///
@@ -97,7 +101,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - While it is open, a failed delivery is held: it stays unsettled, with its lease extended, and
 ///   occupies no handler. A last attempt is not held. The consumer keeps receiving, so good messages
 ///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held.
-/// - It holds nothing, and receives only probes, if the five failures were all last attempts, or
+/// - It holds nothing, and receives only probes, if the five failures were all last attempts, and
+///   either first deliveries or before the consumer's first success. The same applies
 ///   once other consumers seem to succeed: a [locked group](Subscription::locks_groups) whose
 ///   message failed its first attempt here delivers a later message, which fails too.
 /// - At an interval that doubles from 2 to 55 seconds, it settles the oldest held delivery and can
@@ -110,7 +115,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - After [`breaker_limit`](ConsumerSettings::breaker_limit), they are settled too, and the
 ///   breaker is bypassed until the next `Ack`, so that bad messages reach the dead-letter queue.
 ///
-/// [`Observer::health_changed`] reports an open breaker. Each consumer has its own breaker, and
+/// [`health`](Self::health) reports an open breaker. Each consumer has its own breaker, and
 /// each probe costs its message an attempt, so more consumers dead-letter more messages during an
 /// outage. When the breaker closes, the retries of bad messages compete with good messages for the
 /// handlers.
@@ -130,9 +135,10 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// ended at the broker. Otherwise one of those receives could take a message and cost it a second
 /// attempt. Finally, the subscription is closed. The report accounts for every delivery.
 pub struct Consumer {
-    settings: ConsumerSettings,
-    observer: Arc<dyn Observer>,
-    grace_period: Duration,
+    pub(super) settings: ConsumerSettings,
+    pub(super) observer: Arc<dyn Observer>,
+    pub(super) grace_period: Duration,
+    health: watch::Sender<ConsumerHealth>,
 }
 
 impl Consumer {
@@ -143,6 +149,7 @@ impl Consumer {
             settings,
             observer: Arc::new(LogObserver::new()),
             grace_period: DEFAULT_GRACE_PERIOD,
+            health: watch::Sender::new(ConsumerHealth::NotConsuming),
         }
     }
 
@@ -187,6 +194,16 @@ impl Consumer {
     pub fn with_observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = observer;
         self
+    }
+
+    /// Returns a channel with the consumer's current health, whatever its observer.
+    ///
+    /// Use it for a readiness probe or an alert, and not for a liveness probe: the consumer recovers
+    /// by itself, and a restart does not repair its queue or the services behind its handler. If one
+    /// consumer has several runs at once, the channel has the latest change of any of them.
+    #[must_use]
+    pub fn health(&self) -> watch::Receiver<ConsumerHealth> {
+        self.health.subscribe()
     }
 
     /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) with a
@@ -317,6 +334,7 @@ impl Consumer {
             subscription,
             origin,
             outage,
+            self.health.clone(),
             handler,
         )
         .run(stop)

@@ -26,6 +26,7 @@ use super::groups::{Admitted, Groups};
 use super::handler::{Handler, Observer};
 use super::health::{ConsumerHealth, Streaks};
 use super::intake::{Intake, Next};
+use super::overruns::Overruns;
 use super::rate::TokenBucket;
 use super::settings::ConsumerSettings;
 use super::tally::Tally;
@@ -119,6 +120,10 @@ impl<H: Handler> Deliveries<H> {
     pub(super) fn use_subscription(&mut self, subscription: &dyn Subscription) {
         self.broker = Broker::of(subscription);
         self.intake = Intake::new(subscription, self.context.settings.concurrency);
+    }
+
+    pub(super) fn overruns(&self) -> Arc<Overruns> {
+        Arc::clone(&self.context.overruns)
     }
 
     pub(super) fn handlers(&self) -> usize {

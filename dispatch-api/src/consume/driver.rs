@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::deliveries::Deliveries;
@@ -66,6 +67,7 @@ pub(super) struct Driver<H> {
     empty_responses: usize,
     /// The health that was last reported to the observer.
     health: ConsumerHealth,
+    published_health: watch::Sender<ConsumerHealth>,
     deliveries: Deliveries<H>,
     receiving: FuturesUnordered<BoxFuture<'static, Response>>,
     /// The attempt to reopen the source, if one is in progress. The set has at most one entry.
@@ -79,6 +81,7 @@ impl<H: Handler> Driver<H> {
         subscription: Arc<dyn Subscription>,
         origin: Option<Origin>,
         outage: Outage,
+        published_health: watch::Sender<ConsumerHealth>,
         handler: H,
     ) -> Self {
         Self {
@@ -92,6 +95,7 @@ impl<H: Handler> Driver<H> {
             is_stale: false,
             empty_responses: 0,
             health: ConsumerHealth::NotConsuming,
+            published_health,
             receiving: FuturesUnordered::new(),
             opening: FuturesUnordered::new(),
         }
@@ -100,6 +104,8 @@ impl<H: Handler> Driver<H> {
     pub(super) async fn run(mut self, stop: Stop) -> ConsumerReport {
         let mut stop_changed = stop.watch();
         let mut timer = pin!(sleep_until(Instant::now()));
+        let overruns = self.deliveries.overruns();
+        let mut overruns = pin!(overruns.watch());
         self.opened();
 
         loop {
@@ -131,6 +137,7 @@ impl<H: Handler> Driver<H> {
                     Err(error) => self.outage.open_failed(&error),
                 },
                 () = &mut timer, if wake_at.is_some() => {}
+                never = &mut overruns => match never {},
             }
         }
 
@@ -200,6 +207,7 @@ impl<H: Handler> Driver<H> {
             health => health,
         };
         if std::mem::replace(&mut self.health, health) != health {
+            self.published_health.send_replace(health);
             catch_recorder_panic(|| self.observer.health_changed(health));
         }
     }
@@ -287,5 +295,15 @@ impl<H: Handler> Driver<H> {
 
         self.deliveries
             .receive_ended(max, deliveries, began.elapsed());
+    }
+}
+
+/// A consumer whose future was dropped must not stay healthy.
+impl<H> Drop for Driver<H> {
+    fn drop(&mut self) {
+        if self.health != ConsumerHealth::NotConsuming {
+            self.published_health
+                .send_replace(ConsumerHealth::NotConsuming);
+        }
     }
 }

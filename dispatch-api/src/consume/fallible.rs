@@ -61,12 +61,17 @@ where
         let Err(error) = self.function.clone()(received.clone()).await else {
             return Settlement::Ack;
         };
-        // A message that cannot be read says nothing about the services behind the handler. A
-        // wrapper such as `anyhow` hides the error's type, so the message records a failed read.
-        if received.is_unreadable() || error.is::<PayloadError>() || error.is::<DecodeError>() {
+        if is_about_message(&received, &*error) {
             received.exempt_from_breaker();
         }
         self.log(&received, &*error);
         self.settings.retry_later(&received)
     }
+}
+
+/// Whether a handler failed because it could not read the message, which says nothing about the
+/// services behind it. A wrapper such as `anyhow` hides the error's type, so the message records a
+/// failed read.
+pub(super) fn is_about_message(received: &Received, error: &(dyn Error + 'static)) -> bool {
+    received.is_unreadable() || error.is::<PayloadError>() || error.is::<DecodeError>()
 }

@@ -1,5 +1,6 @@
 //! Consuming messages: queue sources, deliveries, and a consumer that runs a handler.
 
+mod batch_handler;
 mod batches;
 mod breaker;
 mod broker;
@@ -15,6 +16,7 @@ mod intake;
 mod log;
 mod meter;
 mod outage;
+mod overruns;
 mod rate;
 pub(crate) mod receive;
 mod registry;

@@ -30,6 +30,8 @@ pub struct ConsumerSettings {
     /// receive [waits](super::Subscription::limit_wait) for at most two seconds. The consumer also
     /// waits for the deliveries that its circuit breaker holds.
     /// Delayed messages, those that other consumers hold and, rarely, visible ones can remain.
+    ///
+    /// Failed receives are retried without a limit, so also give a scheduled job a deadline.
     pub until_empty: bool,
     /// The backoff after the first failed receive. It doubles up to
     /// [`max_pause`](ConsumerSettings::max_pause). Default 200 ms.

@@ -14,6 +14,7 @@ use super::breaker::{Identity, Ticket, Verdict};
 use super::broker::Broker;
 use super::handler::{Handler, Observer};
 use super::log::log_drop;
+use super::overruns::Overruns;
 use super::settings::ConsumerSettings;
 use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::{Delivery, Received, Settlement};
@@ -121,6 +122,7 @@ pub(super) struct Context<H> {
     handler: H,
     pub(super) settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
+    pub(super) overruns: Arc<Overruns>,
     /// Whether a release uses up one of the message's attempts.
     release_is_attempt: bool,
     events: mpsc::UnboundedSender<Event>,
@@ -150,6 +152,7 @@ impl<H: Handler> Context<H> {
             handler,
             settings: settings.clone(),
             observer,
+            overruns: Arc::new(Overruns::new(settings.handler_timeout)),
             release_is_attempt,
             events,
             is_abandoned: AtomicBool::new(false),
@@ -179,6 +182,7 @@ impl<H: Handler> Context<H> {
 
     /// Runs the handler until its timeout. After a panic or a timeout, the message is retried later.
     async fn run_handler(&self, received: &Received) -> Settlement {
+        let _watched = self.overruns.start(received);
         let span = tracing::error_span!("handler", message_id = received.id());
         // Call the handler inside the async block, because `handle` may also panic before it
         // returns a future.

@@ -6,8 +6,13 @@
     reason = "helpers of tests are tests"
 )]
 
+#[cfg(target_os = "linux")]
+mod batch_handler;
 mod batching;
 mod bench;
+mod blocked_runtime;
+#[path = "../../../sink-testkit/tests/shared/blocking.rs"]
+mod blocking;
 #[path = "../../../sink-testkit/tests/shared/clock.rs"]
 mod clock;
 #[cfg(target_os = "linux")]
@@ -44,6 +49,7 @@ mod sdk_config;
 mod sender;
 mod settlement;
 mod skew;
+mod slow_link;
 #[cfg(feature = "default-chain")]
 mod sources;
 mod telemetry;

@@ -98,3 +98,24 @@ async fn a_quiet_queue_that_only_dead_letters_is_not_healthy() {
         .await;
     assert_eq!(history.get(), [Ok, NothingAcknowledged, NotConsuming]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_channel_follows_the_health_until_the_consumer_is_dropped() {
+    let subscription = Scripted::unordered([Step::ReturnsAfter(SECOND, vec![("last", None)])]);
+    let consumer = Consumer::default();
+    let mut health = consumer.health();
+    assert_eq!(*health.borrow(), NotConsuming);
+
+    let changes = async {
+        for expected in [Ok, NothingAcknowledged] {
+            health.changed().await.unwrap();
+            assert_eq!(*health.borrow(), expected);
+        }
+    };
+    tokio::select! {
+        _ = consumer.run(Arc::new(subscription), async |_| Settlement::Retry, Stop::new()) => unreachable!(),
+        () = changes => {}
+    }
+
+    assert_eq!(*health.borrow(), NotConsuming);
+}

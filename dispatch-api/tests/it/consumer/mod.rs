@@ -1,5 +1,6 @@
 //! The consumer over a scripted subscription, on a paused clock.
 
+mod batch_handler;
 mod batches;
 mod breaker;
 mod failing;

@@ -3,8 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+#[path = "../../../../sink-testkit/tests/shared/blocking.rs"]
+mod blocking;
 mod compat;
 mod consuming;
+mod handlers;
 mod keeping;
 mod pipelining;
 mod registration;

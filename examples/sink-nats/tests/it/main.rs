@@ -9,11 +9,14 @@
     reason = "helpers of tests are tests"
 )]
 
+#[path = "../../../../sink-testkit/tests/shared/blocking.rs"]
+mod blocking;
 mod cluster;
 mod connection;
 mod consuming;
 mod fake;
 mod fan_out;
+mod handlers;
 mod permissions;
 mod pipelining;
 mod plugin;

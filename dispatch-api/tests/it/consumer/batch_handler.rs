@@ -1,0 +1,222 @@
+//! `Consumer::run_batches_until`: when its calls start, and what follows a failed one.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::future::pending;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dispatch_api::Outgoing;
+use dispatch_api::consume::{Consumer, Received, SourceExt as _};
+use futures_util::future::BoxFuture;
+use sink_testkit::doubles::MemoryQueue;
+use tokio::time::{Instant, sleep};
+
+use super::support::SECOND;
+
+type Inserting = BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>>;
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Error,
+    Panic,
+    Hang,
+}
+
+/// Takes `latency` for a call, which fails if it has a bad row.
+#[derive(Clone)]
+struct Database {
+    latency: Duration,
+    bad: Range<u32>,
+    failure: Failure,
+    calls: Arc<Mutex<Vec<Call>>>,
+}
+
+struct Call {
+    second: u64,
+    rows: Vec<u32>,
+}
+
+impl Database {
+    fn new(latency: Duration) -> Self {
+        Self {
+            latency,
+            bad: 0..0,
+            failure: Failure::Error,
+            calls: Arc::default(),
+        }
+    }
+
+    fn rejecting(bad: Range<u32>, failure: Failure) -> Self {
+        Self {
+            bad,
+            failure,
+            ..Self::new(Duration::ZERO)
+        }
+    }
+
+    fn handler(&self) -> impl FnOnce(Vec<Received>) -> Inserting + Clone + use<> {
+        let (db, began) = (self.clone(), Instant::now());
+        move |all| {
+            Box::pin(async move {
+                let rows: Vec<u32> = all.iter().map(|it| it.json().unwrap()).collect();
+                let is_bad = rows.iter().any(|it| db.bad.contains(it));
+                let second = began.elapsed().as_secs();
+                db.calls.lock().unwrap().push(Call { second, rows });
+
+                sleep(db.latency).await;
+                match db.failure {
+                    _ if !is_bad => Ok(()),
+                    Failure::Error => Err("a bad row".into()),
+                    Failure::Panic => std::panic::resume_unwind(Box::new(())),
+                    Failure::Hang => pending().await,
+                }
+            })
+        }
+    }
+
+    fn calls<T>(&self, read: impl Fn(&Call) -> T) -> Vec<T> {
+        self.calls.lock().unwrap().iter().map(read).collect()
+    }
+}
+
+async fn filled(queue: MemoryQueue, rows: u32) -> MemoryQueue {
+    for row in 0..rows {
+        let message = Outgoing::json(&row).unwrap().group((row % 3).to_string());
+        queue.send(message).await.unwrap();
+    }
+    queue
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_call_runs_at_a_time_when_its_batch_is_full_or_has_waited() {
+    let (queue, db) = (
+        filled(MemoryQueue::new(), 45).await,
+        Database::new(2 * SECOND),
+    );
+    // The timeout does not apply to the wait.
+    let consumer = Consumer::default().handler_timeout(3 * SECOND);
+    let running = consumer.run_batches_until(
+        queue.clone(),
+        20,
+        10 * SECOND,
+        db.handler(),
+        queue.emptied(),
+    );
+
+    let report = tokio::spawn(running).await.unwrap().unwrap();
+
+    // The last five are received only when the first call has ended.
+    assert_eq!(
+        db.calls(|it| (it.second, it.rows.len())),
+        [(0, 20), (2, 20), (12, 5)]
+    );
+    assert_eq!((report.received, report.acked), (45, 45));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ordered_batch_has_one_message_per_group_and_does_not_wait() {
+    let (queue, db) = (filled(MemoryQueue::fifo(), 9).await, Database::new(SECOND));
+    let running = Consumer::default().run_batches_until(
+        queue.clone(),
+        usize::MAX,
+        Duration::MAX,
+        db.handler(),
+        queue.emptied(),
+    );
+
+    running.await.unwrap();
+
+    assert_eq!(
+        db.calls(|it| BTreeSet::from_iter(it.rows.clone())),
+        [0..3, 3..6, 6..9].map(BTreeSet::from_iter)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_call_is_halved_until_the_bad_message_is_alone() {
+    for failure in [Failure::Error, Failure::Panic, Failure::Hang] {
+        let (queue, db) = (
+            filled(MemoryQueue::new(), 8).await,
+            Database::rejecting(2..3, failure),
+        );
+        let limited = queue.clone().max_attempts(1).dead_letter("dead");
+        let consumer = Consumer::default().handler_timeout(SECOND);
+
+        let report = consumer
+            .run_batches_until(limited, 8, SECOND, db.handler(), queue.emptied())
+            .await
+            .unwrap();
+
+        let expected = [0..8, 0..4, 0..2, 2..4, 2..3, 3..4, 4..8].map(Vec::from_iter);
+        assert_eq!(db.calls(|it| it.rows.clone()), expected, "{failure:?}");
+        assert_eq!((report.acked, report.dead_lettered), (7, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_many_failed_calls_only_last_attempts_are_still_tried() {
+    for (max_attempts, calls, acked, dead_lettered) in [(2, 14..15, 0, 0), (1, 40..60, 44, 20)] {
+        let (queue, db) = (
+            filled(MemoryQueue::new(), 64).await,
+            Database::rejecting(0..20, Failure::Error),
+        );
+        let limited = queue.max_attempts(max_attempts).dead_letter("dead");
+        let consumer = Consumer::default().retry_pause(30 * SECOND);
+
+        let report = consumer
+            .run_batches_until(limited, 64, SECOND, db.handler(), sleep(5 * SECOND))
+            .await
+            .unwrap();
+
+        assert!(calls.contains(&db.calls(|_| ()).len()));
+        assert_eq!((report.acked, report.dead_lettered), (acked, dead_lettered));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_the_wait_and_its_deadline_cancels_the_call() {
+    for (latency, starts, acked, ended) in [
+        (0, &[0, 1][..], 15, 1),
+        (20, &[0, 20], 10, 26),
+        (60, &[0], 0, 26),
+    ] {
+        let (queue, db) = (
+            filled(MemoryQueue::new(), 15).await,
+            Database::new(latency * SECOND),
+        );
+        let began = Instant::now();
+
+        let running = Consumer::default().run_batches_until(
+            queue,
+            10,
+            Duration::MAX,
+            db.handler(),
+            sleep(SECOND),
+        );
+        let report = running.await.unwrap();
+
+        assert_eq!(db.calls(|it| it.second), starts);
+        assert_eq!((report.acked, report.abandoned), (acked, 15 - acked));
+        assert_eq!(began.elapsed().as_secs(), ended);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_messages_do_not_delay_the_rest_of_their_batch() {
+    let queue = MemoryQueue::new();
+    for body in [["{"; 20], ["1"; 20]].concat() {
+        queue.send(body).await.unwrap();
+    }
+    let read =
+        async |all: Vec<Received>| Ok(all.iter().try_for_each(|it| it.json::<u32>().map(drop))?);
+    let consumer = Consumer::default().retry_pause(30 * SECOND);
+
+    let report = consumer
+        .run_batches_until(queue, 40, SECOND, read, sleep(5 * SECOND))
+        .await
+        .unwrap();
+
+    assert_eq!((report.acked, report.retried), (20, 20));
+}
