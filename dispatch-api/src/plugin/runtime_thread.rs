@@ -1,13 +1,9 @@
 //! A thread for background work that must not depend on any caller's runtime.
 
-mod handoff;
-
 use std::cell::Cell;
-use std::panic::AssertUnwindSafe;
 use std::sync::{OnceLock, mpsc};
 use std::{io, panic, thread};
 
-use futures_util::FutureExt as _;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -87,15 +83,13 @@ impl RuntimeThread {
             .unwrap_or_else(|error| panic::resume_unwind(error.into_panic()))
     }
 
-    /// Like [`run`](Self::run), but the caller polls `work` once before it moves to the thread. Work
-    /// that only joins a batch therefore does not have to wake the thread.
-    ///
-    /// If the caller's Tokio clock is paused, as in a test, the work stays on the caller's runtime.
+    /// Like [`run`](Self::run), but if the caller's Tokio clock is paused, as in a test, the work
+    /// stays on the caller's runtime, because no other runtime shares that clock.
     ///
     /// # Errors
     ///
     /// Returns the error of `work` or of [`RuntimeThread::handle`].
-    pub async fn run_eagerly<T, E>(
+    pub async fn run_unless_paused<T, E>(
         &self,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Result<T, E>
@@ -103,25 +97,10 @@ impl RuntimeThread {
         T: Send + 'static,
         E: From<SinkError> + Send + 'static,
     {
-        if !is_clock_real() {
-            return work.await;
+        match is_clock_real() {
+            true => self.run(work.with_current_subscriber()).await,
+            false => work.await,
         }
-
-        let (mut reply, result) = oneshot::channel();
-        let work = async move {
-            tokio::select! {
-                biased;
-                () = reply.closed() => {}
-                result = AssertUnwindSafe(work).catch_unwind() => drop(reply.send(result)),
-            }
-        };
-        handoff::start(
-            self.handle()?,
-            work.in_current_span().with_current_subscriber().boxed(),
-        );
-
-        let result = result.await.expect("the runtime outlives this borrow");
-        result.unwrap_or_else(|payload| panic::resume_unwind(payload))
     }
 }
 
@@ -187,8 +166,9 @@ impl Drop for AbortOnDrop {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, poll_fn};
-    use std::task::Poll;
+    use std::future::pending;
+
+    use futures_util::FutureExt as _;
 
     use super::*;
 
@@ -200,25 +180,8 @@ mod tests {
         assert!(thread.run(work).now_or_never().is_none());
         dropped.await.unwrap_err();
 
-        let (held, dropped) = oneshot::channel::<()>();
-        let work = pending::<Result<(), SinkError>>().inspect(|_| drop(held));
-        assert!(thread.run_eagerly(work).now_or_never().is_none());
-        dropped.await.unwrap_err();
-
         let task = thread.handle().unwrap().spawn(pending::<()>());
         drop(thread);
         assert!(task.await.unwrap_err().is_cancelled());
-    }
-
-    #[tokio::test]
-    async fn eager_work_that_is_woken_during_its_first_poll_continues_on_the_thread() {
-        let work = poll_fn(|context| {
-            if is_runtime_thread() {
-                return Poll::Ready(Ok::<(), SinkError>(()));
-            }
-            context.waker().wake_by_ref();
-            Poll::Pending
-        });
-        RuntimeThread::new("test").run_eagerly(work).await.unwrap();
     }
 }

@@ -106,7 +106,7 @@ impl SqsDelivery {
         let context = Arc::clone(&self.context);
         // Boxing keeps this large future from being copied into each one that wraps it.
         let settling = Box::pin(async move { self.carry_out(settlement, may_defer).await });
-        let result = context.thread.run_eagerly(settling).await;
+        let result = context.thread.run_unless_paused(settling).await;
 
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
         let telemetry = &context.settler.queue.api.telemetry;

@@ -3,12 +3,10 @@
 //! With batching, a settlement is sent at once while fewer than [`MAX_PARTIAL_REQUESTS`] are in
 //! flight, and otherwise joins a batch. A deferred ack also waits for a batch to fill.
 
-use std::future::poll_fn;
 use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
 use std::time::Duration;
 
 use dispatch_api::SinkError;
@@ -136,7 +134,6 @@ impl Settler {
         may_wait: impl FnOnce() -> bool,
     ) -> Result<(), SinkError> {
         let Some(batchers) = &self.batchers else {
-            leave_caller().await;
             let QueueCalls { api, queue_url } = &self.queue;
             // Boxing keeps this large future out of the batched settlements.
             return Box::pin(api.settle(queue_url, change.entry())).await;
@@ -187,18 +184,4 @@ impl Settler {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Ends the caller's poll of a settlement, which moves it to the subscription's thread. A request
-/// begins with Tokio's `yield_now`, whose wakeup would have to come from the caller's runtime.
-async fn leave_caller() {
-    let mut has_left = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_left, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
