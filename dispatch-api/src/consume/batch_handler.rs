@@ -292,10 +292,10 @@ where
     fn report(&self, part: &[Waiting], failure: &Failure) {
         match (part, failure) {
             ([one], Failure::Panic) => {
-                catch_recorder_panic(|| self.observer.handler_panicked(&one.received))
+                catch_recorder_panic(|| self.observer.handler_panicked(&one.received));
             }
             ([one], Failure::Timeout) => {
-                catch_recorder_panic(|| self.observer.handler_timed_out(&one.received))
+                catch_recorder_panic(|| self.observer.handler_timed_out(&one.received));
             }
             ([_], _) => {}
             _ => {

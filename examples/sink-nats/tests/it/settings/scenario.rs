@@ -86,7 +86,7 @@ async fn create_streams(row: &Row, broker: &Broker) {
         None => {
             broker
                 .create_stream("HOOKS", &["hooks.>", "dead.>"], &row.stream)
-                .await
+                .await;
         }
     }
     if let Some(copy) = &row.copy {
