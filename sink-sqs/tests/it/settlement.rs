@@ -199,6 +199,8 @@ async fn a_settlement_that_fails_for_good_says_whether_it_may_have_taken_effect(
 #[tokio::test]
 async fn a_delay_past_the_twelve_hours_is_shortened_to_end_there_with_a_warning() {
     const HOUR: Duration = Duration::from_secs(3_600);
+    // On this clock, the settlement stays on the thread whose warnings the observer collects.
+    count_only_idle_time();
     for (delay, shortened) in [(11 * HOUR, 0), (13 * HOUR, 1), (Duration::MAX, 1)] {
         let observer = Observer::new();
         let _listening = observer.listen();
