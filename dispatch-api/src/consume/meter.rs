@@ -1,10 +1,12 @@
 //! `SourceMeter`: the metrics of a source.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use metrics::{Label, SharedString, counter, describe_counter};
+use metrics::{Key, Label, Level, Metadata, SharedString, describe_counter, with_recorder};
 
 use crate::contract::panics::catch_recorder_panic;
+
+static METADATA: Metadata<'_> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
 /// Records the metrics of one consumer group. Every metric has the labels
 /// `messaging_destination_name` and `messaging_consumer_group_name`.
@@ -13,6 +15,8 @@ pub struct SourceMeter {
     system: &'static str,
     destination: SharedString,
     group: SharedString,
+    /// The key of a confirmed acknowledgement, which almost every message needs.
+    acked: Arc<OnceLock<Key>>,
 }
 
 impl SourceMeter {
@@ -24,6 +28,7 @@ impl SourceMeter {
             system,
             destination: Arc::<str>::from(destination).into(),
             group: Arc::<str>::from(group).into(),
+            acked: Arc::default(),
         }
     }
 
@@ -37,7 +42,7 @@ impl SourceMeter {
                 Label::from_static_parts("error_type", code),
             ];
             let name = "messaging_client_consumed_messages_total";
-            self.add(name.to_owned(), labels, messages as u64);
+            add(&self.key(name.to_owned(), labels), messages as u64);
         }
     }
 
@@ -49,7 +54,11 @@ impl SourceMeter {
     /// Counts a settlement in `ankusa_<system>_settlements_total`. `code` is empty if it succeeded.
     pub fn settled(&self, settlement: &'static str, code: &str) {
         let labels = [("settlement", settlement), ("error_type", code)];
-        self.count("settlements", &labels);
+        let key = || self.own_key("settlements", &labels);
+        match (settlement, code) {
+            ("ack", "") => add(self.acked.get_or_init(key), 1),
+            _ => add(&key(), 1),
+        }
     }
 
     /// Counts a copy to the dead-letter destination in `ankusa_<system>_dead_letters_total`. `code`
@@ -60,19 +69,29 @@ impl SourceMeter {
 
     /// Adds one to `ankusa_<system>_<what>_total`.
     pub fn count(&self, what: &str, labels: &[(&'static str, &str)]) {
+        add(&self.own_key(what, labels), 1);
+    }
+
+    fn own_key(&self, what: &str, labels: &[(&'static str, &str)]) -> Key {
         let labels = labels.iter();
         let labels = labels.map(|(name, value)| Label::new(*name, (*value).to_owned()));
         let name = format!("ankusa_{}_{what}_total", self.system);
-        self.add(name, labels.collect(), 1);
+        self.key(name, labels.collect())
     }
 
-    fn add(&self, name: String, mut labels: Vec<Label>, count: u64) {
+    fn key(&self, name: String, mut labels: Vec<Label>) -> Key {
         labels.extend([
             Label::new("messaging_destination_name", self.destination.clone()),
             Label::new("messaging_consumer_group_name", self.group.clone()),
         ]);
-        catch_recorder_panic(|| counter!(name, labels).increment(count));
+        Key::from_parts(name, labels)
     }
+}
+
+fn add(key: &Key, count: u64) {
+    catch_recorder_panic(|| {
+        with_recorder(|it| it.register_counter(key, &METADATA)).increment(count)
+    });
 }
 
 fn describe_metrics(system: &str) {

@@ -79,12 +79,15 @@ where
             return Err(error);
         }
 
-        sleep(pause).await;
+        // Retries are rare, so their futures are boxed to keep this one small.
+        Box::pin(sleep(pause)).await;
         attempt = attempt.saturating_add(1);
         began = Instant::now();
         result = match visible_at {
             // An attempt can wait in a batcher, and must not be sent late.
-            Some(at) => timeout_at(at, settle()).await.map_err(|_| error)?,
+            Some(at) => Box::pin(timeout_at(at, settle()))
+                .await
+                .map_err(|_| error)?,
             None => settle().await,
         };
     }

@@ -1,5 +1,6 @@
 //! `Publish` and `ManagedSink`, which build a complete sink from a method that sends one message.
 
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -7,19 +8,18 @@ mod window;
 use std::borrow::Cow;
 use std::fmt;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use metrics::{SharedString, counter, describe_counter, describe_histogram, histogram};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
-use tracing::field::Empty;
-use tracing::{Instrument as _, Span};
+use tracing::Instrument as _;
 
+use self::telemetry::Telemetry;
 use self::window::ByteWindow;
 use crate::contract::codes::CodeKind;
 use crate::contract::departure::Departure;
@@ -31,7 +31,6 @@ use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
 use crate::contract::message::additions::invalid_attribute;
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
-use crate::contract::panics::catch_recorder_panic;
 use crate::contract::receipt::Receipt;
 use crate::contract::retry::throttle_after;
 use crate::contract::sink::Sink;
@@ -230,10 +229,7 @@ pub struct ManagedSink<P> {
     /// Limits the bytes in flight. It is present only if the publisher pipelines its messages, that
     /// is, if it guarantees `Ordering::PerKey`.
     window: Option<ByteWindow>,
-    system: SharedString,
-    destination: String,
-    /// The metric label of the destination, which is assigned at the first send.
-    label: OnceLock<SharedString>,
+    telemetry: Telemetry,
     format: Format,
     attributes: Vec<(String, String)>,
 }
@@ -285,10 +281,7 @@ impl<P: Publish> ManagedSink<P> {
             services: services.clone(),
             core: SinkCore::new(services),
             window: pipelines.then(ByteWindow::new),
-            // An `Arc` lets all messages share the label instead of copying it.
-            system: Arc::<str>::from(description.protocol).into(),
-            destination: description.address,
-            label: OnceLock::new(),
+            telemetry: Telemetry::new(description, P::OPERATION),
             format,
             attributes,
         })
@@ -343,7 +336,8 @@ impl<P: Publish> ManagedSink<P> {
             // A body that is stored in the claim check is not part of the message, so it takes no
             // room in the window.
             let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
-            let send = self.send_queued(envelope, &ctx, &departure);
+            // Boxed, to keep the future of a delivery that is not queued small.
+            let send = Box::pin(self.send_queued(envelope, &ctx, &departure));
             return window.admit(bytes, &departure, send).await;
         }
         let deadline = ctx.deadline_within(self.publish.timeout())?;
@@ -376,7 +370,7 @@ impl<P: Publish> ManagedSink<P> {
     ) -> Result<Receipt, SinkError> {
         let record = ctx.encode_fitting(envelope, |ctx| self.encode(envelope, ctx))?;
         let began = Instant::now();
-        let span = self.span();
+        let span = self.telemetry.span();
         let sending = self.publish.send(record, deadline);
         let result = sending.instrument(span.clone()).await;
         let result = result.map_err(|error| match error.class() {
@@ -385,7 +379,9 @@ impl<P: Publish> ManagedSink<P> {
             }
             _ => error,
         });
-        self.record(began.elapsed(), &result, &span);
+        let error = result.as_ref().map_or_else(SinkError::code, |_| "");
+        self.telemetry
+            .record(&self.services, began.elapsed(), error, &span);
         result
     }
 
@@ -409,56 +405,6 @@ impl<P: Publish> ManagedSink<P> {
         }
         result
     }
-
-    fn span(&self) -> Span {
-        tracing::debug_span!(
-            "send",
-            otel.kind = "producer",
-            messaging.system = &*self.system,
-            messaging.operation.name = P::OPERATION,
-            messaging.operation.type = "send",
-            messaging.destination.name = &*self.destination,
-            error.type = Empty,
-        )
-    }
-
-    fn record(&self, duration: Duration, result: &Result<Receipt, SinkError>, span: &Span) {
-        let error = result.as_ref().map_or_else(SinkError::code, |_| "");
-        if !error.is_empty() {
-            span.record("error.type", error);
-        }
-
-        let destination = self.label.get_or_init(|| {
-            catch_recorder_panic(describe_metrics);
-            self.services.destination_label(&self.destination).into()
-        });
-        let labels = [
-            ("messaging_system", self.system.clone()),
-            (
-                "messaging_operation_name",
-                SharedString::const_str(P::OPERATION),
-            ),
-            ("messaging_destination_name", destination.clone()),
-            ("error_type", SharedString::from(error.to_owned())),
-        ];
-
-        catch_recorder_panic(|| {
-            histogram!("messaging_client_operation_duration_seconds", &labels)
-                .record(duration.as_secs_f64());
-            counter!("messaging_client_sent_messages_total", &labels).increment(1);
-        });
-    }
-}
-
-fn describe_metrics() {
-    describe_histogram!(
-        "messaging_client_operation_duration_seconds",
-        "Duration of requests to a broker or endpoint."
-    );
-    describe_counter!(
-        "messaging_client_sent_messages_total",
-        "Messages that a sink attempted to send."
-    );
 }
 
 #[async_trait]

@@ -1,12 +1,14 @@
 //! A thread for background work that must not depend on any caller's runtime.
 
 use std::cell::Cell;
+use std::panic::AssertUnwindSafe;
 use std::sync::{OnceLock, mpsc};
 use std::{io, panic, thread};
 
+use futures_util::future::{AbortHandle, BoxFuture, FutureExt as _, abortable};
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 use tracing::instrument::WithSubscriber as _;
@@ -28,8 +30,9 @@ pub struct RuntimeThread {
 #[derive(Debug)]
 struct Running {
     handle: Handle,
-    /// Dropping this sender ends the thread.
-    _stop: oneshot::Sender<()>,
+    /// The work that the thread spawns itself, because each spawn from another thread would cost a
+    /// system call. Dropping this sender ends the thread.
+    calls: UnboundedSender<BoxFuture<'static, ()>>,
 }
 
 impl RuntimeThread {
@@ -48,8 +51,12 @@ impl RuntimeThread {
     ///
     /// Returns `Transient` with code `ConnectFailed` if the thread cannot start.
     pub fn handle(&self) -> Result<&Handle, SinkError> {
+        Ok(&self.running()?.handle)
+    }
+
+    fn running(&self) -> Result<&Running, SinkError> {
         if let Some(running) = self.running.get() {
-            return Ok(&running.handle);
+            return Ok(running);
         }
         let started = start(self.name).map_err(|error| {
             let text = "cannot start the client's thread: check the limits on threads and files";
@@ -57,7 +64,7 @@ impl RuntimeThread {
         })?;
         // If another caller has started a thread in the meantime, that thread is used, and the one
         // started here is dropped.
-        Ok(&self.running.get_or_init(|| started).handle)
+        Ok(self.running.get_or_init(|| started))
     }
 
     /// Runs `work` on the thread, where it continues even if the caller is no longer polled.
@@ -76,11 +83,16 @@ impl RuntimeThread {
         T: Send + 'static,
         E: From<SinkError> + Send + 'static,
     {
-        let task = self.handle()?.spawn(work.in_current_span());
-        let _abort = AbortOnDrop(task.abort_handle());
-        // The runtime outlives this borrow, so only a panic fails the task.
-        task.await
-            .unwrap_or_else(|error| panic::resume_unwind(error.into_panic()))
+        let (sender, result) = oneshot::channel();
+        let _abort = {
+            let work = AssertUnwindSafe(work.in_current_span()).catch_unwind();
+            let (call, abort) = abortable(work.map(|ended| drop(sender.send(ended))));
+            let _ = self.running()?.calls.send(call.map(drop).boxed());
+            AbortOnDrop(abort)
+        };
+
+        let ended = result.await.expect("the runtime outlives this borrow");
+        ended.unwrap_or_else(|payload| panic::resume_unwind(payload))
     }
 
     /// Like [`run`](Self::run), but if the caller's Tokio clock is paused, as in a test, the work
@@ -141,13 +153,14 @@ fn start(name: &str) -> io::Result<Running> {
     let run = move || match builder.build() {
         Ok(runtime) => {
             mark();
-            let (stop, stopped) = oneshot::channel();
+            let (calls, mut called) = unbounded_channel();
             let handle = runtime.handle().clone();
-            let _ = sender.send(Ok(Running {
-                handle,
-                _stop: stop,
-            }));
-            let _ = runtime.block_on(stopped);
+            let _ = sender.send(Ok(Running { handle, calls }));
+            runtime.block_on(async {
+                while let Some(call) = called.recv().await {
+                    tokio::spawn(call);
+                }
+            });
         }
         Err(error) => drop(sender.send(Err(error))),
     };
@@ -168,8 +181,6 @@ impl Drop for AbortOnDrop {
 mod tests {
     use std::future::pending;
 
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     #[tokio::test]
@@ -183,5 +194,18 @@ mod tests {
         let task = thread.handle().unwrap().spawn(pending::<()>());
         drop(thread);
         assert!(task.await.unwrap_err().is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn a_panic_reaches_its_caller_and_the_thread_continues() {
+        let thread = RuntimeThread::new("test");
+        let panicking = thread.run::<(), SinkError>(async { panic::resume_unwind(Box::new(7_u8)) });
+        let payload = AssertUnwindSafe(panicking)
+            .catch_unwind()
+            .await
+            .unwrap_err();
+        assert_eq!(payload.downcast_ref(), Some(&7_u8));
+
+        thread.run::<(), SinkError>(async { Ok(()) }).await.unwrap();
     }
 }

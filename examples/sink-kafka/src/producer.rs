@@ -131,7 +131,7 @@ impl Producers {
                 .await
                 .map(drop)
         };
-        self.thread.run(looking).await
+        self.thread.run(Box::pin(looking)).await
     }
 
     async fn find_topic(
@@ -171,7 +171,8 @@ impl Producers {
                     let _pending = pending;
                     this.queue(&record, requested_at, deadline).await
                 };
-                self.thread.run(queuing).await?
+                // Boxed, to keep the future of every send small.
+                self.thread.run(Box::pin(queuing)).await?
             }
         };
         self.wait_for_ack(&producer, delivery, deadline).await

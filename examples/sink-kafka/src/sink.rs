@@ -80,7 +80,10 @@ impl Publish for KafkaPublisher {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Record, SinkError> {
-        let message = Message::for_delivery(envelope, ctx, self.inline_max_bytes);
+        let message = match ctx.format() {
+            Format::Raw => Message::for_raw_delivery(envelope, ctx),
+            _ => Message::for_delivery(envelope, ctx, self.inline_max_bytes),
+        };
         self.record(&message, ctx.ordering_key())
     }
 
@@ -129,7 +132,7 @@ impl Publish for KafkaPublisher {
             return Some(String::from_utf8_lossy(original).into_owned());
         }
         let tenant = envelope.tenant_id().unwrap_or_default();
-        let default = || format!("{tenant}/{}", envelope.source_id());
+        let default = || [tenant, envelope.source_id()].join("/");
         Some(ctx.ordering_key().map_or_else(default, str::to_owned))
     }
 
@@ -162,7 +165,7 @@ impl KafkaPublisher {
             (None, Some(key)) => key.to_owned().into(),
             (None, None) => {
                 let tenant = message.tenant_id.as_deref().unwrap_or_default();
-                format!("{tenant}/{}", message.source_id).into()
+                [tenant, &message.source_id].join("/").into()
             }
         };
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::ready;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -9,20 +10,18 @@ use std::time::Duration;
 use async_nats::client::{PublishError, PublishErrorKind};
 use async_nats::connection::State;
 use async_nats::{
-    AuthError, Client, ConnectOptions, Event, HeaderMap, HeaderValue, Message, ServerAddr,
-    ServerError, StatusCode,
+    AuthError, Client, ConnectOptions, Event, Message, ServerAddr, ServerError, StatusCode,
 };
-use bytes::Bytes;
 use dispatch_api::SinkError;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::StreamExt as _;
 use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::errors::{self, not_stored, unknown};
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, Response};
 use crate::options::ConnectionConfig;
+use crate::outgoing::Outgoing;
 
 /// The interval between pings on an idle connection. Two unanswered pings close the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,7 +34,7 @@ const MIN_SILENCE: Duration = Duration::from_secs(2);
 /// end a pull when it withholds messages at `max_ack_pending`.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The number of publish denials that are buffered for requests in flight. A request that lags
+/// The number of denials that are buffered for requests in flight. A request that lags
 /// further behind may miss its denial and time out.
 const MAX_BUFFERED_DENIALS: usize = 256;
 
@@ -66,67 +65,17 @@ struct Silence {
 /// The permission violations that the server has reported. They arrive as connection-level errors,
 /// never as replies to the offending message.
 struct Denials {
-    /// Broadcasts each subject to which publishing was denied.
-    publishing: broadcast::Sender<String>,
-    /// Becomes `true` when a subscription to replies is denied.
-    inbox: watch::Sender<bool>,
+    reported: broadcast::Sender<Denial>,
+    is_inbox_denied: AtomicBool,
 }
 
-/// An outgoing message that expects a reply.
-pub struct Outgoing {
-    pub(crate) subject: String,
-    pub(crate) headers: HeaderMap,
-    pub(crate) payload: Bytes,
-}
-
-impl Outgoing {
-    /// Creates a message without headers.
-    pub(crate) fn new(subject: impl Into<String>, payload: impl Into<Bytes>) -> Self {
-        Self {
-            subject: subject.into(),
-            headers: HeaderMap::new(),
-            payload: payload.into(),
-        }
-    }
-
-    /// The size as the server counts it: headers and payload.
-    pub(crate) fn size(&self) -> usize {
-        let lines = self.headers.iter().flat_map(|(name, values)| {
-            let name: &str = name.as_ref();
-            let line =
-                move |value: &HeaderValue| name.len() + ": \r\n".len() + value.as_str().len();
-            values.iter().map(line)
-        });
-        let headers = match self.headers.is_empty() {
-            true => 0,
-            false => "NATS/1.0\r\n\r\n".len() + lines.sum::<usize>(),
-        };
-        headers + self.payload.len()
-    }
-
-    /// Checks that the size is at most `max`. `limit` is the name of that limit in the error.
-    pub(crate) fn check_size(&self, max: usize, limit: &str) -> Result<(), SinkError> {
-        let size = self.size();
-        if size <= max {
-            return Ok(());
-        }
-        Err(SinkError::permanent(
-            "MessageTooLarge",
-            format!(
-                "the message of {size} bytes, including headers, exceeds {limit} ({max}): raise \
-                 that limit, or use a claim check and lower inline_max_bytes (not with the raw \
-                 format)"
-            ),
-        ))
-    }
-}
-
-impl fmt::Debug for Outgoing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Outgoing")
-            .field("size", &self.size())
-            .finish_non_exhaustive()
-    }
+#[derive(Clone)]
+enum Denial {
+    Publishing {
+        subject: String,
+    },
+    /// The subscription to replies.
+    Inbox,
 }
 
 /// The reason that a request or a pull failed.
@@ -170,8 +119,8 @@ impl Connection {
 
         let was_open = Arc::new(AtomicBool::new(false));
         let denials = Arc::new(Denials {
-            publishing: broadcast::channel(MAX_BUFFERED_DENIALS).0,
-            inbox: watch::Sender::new(false),
+            reported: broadcast::channel(MAX_BUFFERED_DENIALS).0,
+            is_inbox_denied: AtomicBool::new(false),
         });
 
         let mut options = ConnectOptions::with_auth_callback({
@@ -242,13 +191,13 @@ impl Connection {
         message: &Outgoing,
         deadline: Instant,
         on_queued: impl FnOnce(),
-    ) -> Result<Message, Failure> {
+    ) -> Result<Response, Failure> {
         message.check_size(self.client.max_payload(), "the server's max_payload")?;
         self.expect_data(deadline);
 
         let exchange = async {
             let reply = self.inbox.register().ok_or_else(|| self.not_sent())?;
-            let queued = self.publish(message, reply.subject.clone()).await;
+            let queued = self.publish(message, self.inbox.subject_of(&reply)).await;
             queued.map_err(|error| self.publish_failure(&error))?;
             on_queued();
             match reply.receive().await {
@@ -261,7 +210,7 @@ impl Connection {
             }
         };
         let result = self
-            .run_exchange(&message.subject, deadline, exchange)
+            .run_exchange(&message.subject, deadline, pin!(exchange))
             .await;
 
         if result.is_err() && self.is_silent() {
@@ -364,7 +313,8 @@ impl Connection {
             }
             Ok(())
         };
-        self.run_exchange(&message.subject, deadline, pulling).await
+        self.run_exchange(&message.subject, deadline, pin!(pulling))
+            .await
     }
 
     /// Runs `exchange` until it completes, the server denies permission or the deadline passes.
@@ -372,17 +322,17 @@ impl Connection {
         &self,
         subject: &str,
         deadline: Instant,
-        exchange: impl Future<Output = Result<T, Failure>>,
+        exchange: Pin<&mut impl Future<Output = Result<T, Failure>>>,
     ) -> Result<T, Failure> {
-        if *self.denials.inbox.borrow() {
+        // Subscribe before the message is sent, so that its denial cannot be missed.
+        let mut denials = self.denials.reported.subscribe();
+        if self.denials.is_inbox_denied.load(Ordering::SeqCst) {
             return Err(errors::inbox_denied(false).into());
         }
-        // Subscribe before the message is sent, so that its denial cannot be missed.
-        let denied = self.denials.wait_for_denial(subject);
         tokio::select! {
             biased;
             ended = exchange => ended,
-            error = denied => Err(error.into()),
+            error = wait_for_denial(&mut denials, subject) => Err(error.into()),
             () = sleep_until(deadline) => Err(unknown("Timeout", "timed out waiting for a response").into()),
         }
     }
@@ -390,14 +340,9 @@ impl Connection {
     /// Appends a message to the client's queue, which is written to the socket in order.
     async fn publish(&self, message: &Outgoing, reply: String) -> Result<(), PublishError> {
         let (subject, payload) = (message.subject.clone(), message.payload.clone());
-        if message.headers.is_empty() {
-            return self
-                .client
-                .publish_with_reply(subject, reply, payload)
-                .await;
-        }
+        // The client sends an empty map as a message without headers.
         self.client
-            .publish_with_reply_and_headers(subject, reply, message.headers.clone(), payload)
+            .publish_with_reply_and_headers(subject, reply, message.headers.to_map(), payload)
             .await
     }
 
@@ -437,34 +382,29 @@ impl Denials {
         };
         if let Some(subject) = denied_subject(text, "publish") {
             // Sending fails if no request is in flight, which is harmless.
-            let _ = self.publishing.send(subject.to_owned());
+            let subject = subject.to_owned();
+            let _ = self.reported.send(Denial::Publishing { subject });
         } else if denied_subject(text, "subscription").is_some() {
-            self.inbox.send_replace(true);
+            self.is_inbox_denied.store(true, Ordering::SeqCst);
+            let _ = self.reported.send(Denial::Inbox);
         }
     }
+}
 
-    /// Completes when the server denies publishing to `subject` or subscribing to replies.
-    fn wait_for_denial(&self, subject: &str) -> impl Future<Output = SinkError> {
-        let mut publishing = self.publishing.subscribe();
-        async move {
-            let publishing = async {
-                loop {
-                    match publishing.recv().await {
-                        Ok(denied) if denied == subject => return errors::publish_denied(),
-                        Ok(_) | Err(RecvError::Lagged(_)) => {}
-                        // This cannot happen, because `self` owns the sender.
-                        Err(RecvError::Closed) => std::future::pending().await,
-                    }
-                }
-            };
-            let inbox = async {
-                let _ = self.inbox.subscribe().wait_for(|denied| *denied).await;
-                errors::inbox_denied(true)
-            };
-            tokio::select! {
-                error = publishing => error,
-                error = inbox => error,
+/// Completes when the server denies publishing to `own_subject` or subscribing to replies.
+async fn wait_for_denial(
+    denials: &mut broadcast::Receiver<Denial>,
+    own_subject: &str,
+) -> SinkError {
+    loop {
+        match denials.recv().await {
+            Ok(Denial::Inbox) => return errors::inbox_denied(true),
+            Ok(Denial::Publishing { subject }) if subject == own_subject => {
+                return errors::publish_denied();
             }
+            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            // This cannot happen, because the connection owns the sender.
+            Err(RecvError::Closed) => std::future::pending().await,
         }
     }
 }

@@ -3,10 +3,12 @@
 //! `async_nats::Client::request` does not report when it has queued a message, which ordered
 //! pipelining depends on. It also retains an entry for every request that never gets a reply.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_nats::{Client, Message, SubscribeError, Subscriber};
+use async_nats::{Client, StatusCode, SubscribeError, Subscriber};
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -20,7 +22,7 @@ pub(crate) struct Inbox {
 
 #[derive(Default)]
 struct Requests {
-    by_reply_subject: HashMap<String, oneshot::Sender<Message>>,
+    by_id: BTreeMap<u64, oneshot::Sender<Response>>,
     last_id: u64,
     is_closed: bool,
 }
@@ -28,15 +30,21 @@ struct Requests {
 impl Requests {
     fn close(&mut self) {
         self.is_closed = true;
-        self.by_reply_subject.clear();
+        self.by_id.clear();
     }
 }
 
+pub(crate) enum Response {
+    Payload(Bytes),
+    /// The request's subject has no subscriber.
+    NoResponders,
+}
+
 /// A reply that has not arrived yet. Dropping it unregisters the request.
-pub(crate) struct Reply {
-    pub(crate) subject: String,
-    message: oneshot::Receiver<Message>,
-    requests: Arc<Mutex<Requests>>,
+pub(crate) struct Reply<'a> {
+    id: u64,
+    response: oneshot::Receiver<Response>,
+    requests: &'a Mutex<Requests>,
 }
 
 impl Inbox {
@@ -58,20 +66,28 @@ impl Inbox {
     }
 
     /// Registers a request. Returns `None` if the connection has ended.
-    pub(crate) fn register(&self) -> Option<Reply> {
+    pub(crate) fn register(&self) -> Option<Reply<'_>> {
         let mut requests = lock(&self.requests);
         if requests.is_closed {
             return None;
         }
         requests.last_id += 1;
-        let subject = format!("{}.{}", self.prefix, requests.last_id);
-        let (sender, message) = oneshot::channel();
-        requests.by_reply_subject.insert(subject.clone(), sender);
+        let id = requests.last_id;
+        let (sender, response) = oneshot::channel();
+        requests.by_id.insert(id, sender);
         Some(Reply {
-            subject,
-            message,
-            requests: Arc::clone(&self.requests),
+            id,
+            response,
+            requests: &self.requests,
         })
+    }
+
+    pub(crate) fn subject_of(&self, reply: &Reply<'_>) -> String {
+        // With an exact capacity, the client takes the string without another allocation.
+        let digits = reply.id.ilog10() as usize + 1;
+        let mut subject = String::with_capacity(self.prefix.len() + 1 + digits);
+        let _ = write!(subject, "{}.{}", self.prefix, reply.id);
+        subject
     }
 }
 
@@ -82,27 +98,33 @@ impl Drop for Inbox {
     }
 }
 
-impl Reply {
+impl Reply<'_> {
     /// Waits for the reply. Returns `None` if the connection ends first.
-    pub(crate) async fn receive(mut self) -> Option<Message> {
-        (&mut self.message).await.ok()
+    pub(crate) async fn receive(mut self) -> Option<Response> {
+        (&mut self.response).await.ok()
     }
 }
 
-impl Drop for Reply {
+impl Drop for Reply<'_> {
     fn drop(&mut self) {
-        lock(&self.requests).by_reply_subject.remove(&self.subject);
+        lock(self.requests).by_id.remove(&self.id);
     }
 }
 
 async fn route(mut replies: Subscriber, requests: Arc<Mutex<Requests>>) {
     while let Some(reply) = replies.next().await {
-        let sender = lock(&requests)
-            .by_reply_subject
-            .remove(reply.subject.as_str());
+        let id = reply
+            .subject
+            .rsplit('.')
+            .next()
+            .and_then(|id| id.parse().ok());
+        let sender = id.and_then(|id: u64| lock(&requests).by_id.remove(&id));
         if let Some(sender) = sender {
             // The request may have just been cancelled.
-            let _ = sender.send(reply);
+            let _ = sender.send(match reply.status {
+                Some(StatusCode::NO_RESPONDERS) => Response::NoResponders,
+                _ => Response::Payload(reply.payload),
+            });
         }
     }
     lock(&requests).close();

@@ -159,6 +159,7 @@ mod errors;
 mod inbox;
 mod link;
 mod options;
+mod outgoing;
 mod retention;
 mod sink;
 mod source;

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_nats::{Message, StatusCode};
+use async_nats::Message;
+use bytes::Bytes;
 use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::plugin::{Fingerprint, HostServices};
 use dispatch_api::{ErrorClass, SinkError};
@@ -11,9 +12,11 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use crate::connection::{Connection, Failure, Outgoing};
+use crate::connection::{Connection, Failure};
 use crate::errors::not_stored;
+use crate::inbox::Response;
 use crate::options::ConnectionConfig;
+use crate::outgoing::Outgoing;
 
 /// The maximum number of connections that are tried for one message. An idle connection can close
 /// unnoticed, in which case the message is not sent and can use the next connection.
@@ -89,22 +92,24 @@ impl Link {
         message: Arc<Outgoing>,
         deadline: Instant,
         no_responders: impl FnOnce() -> SinkError,
-    ) -> Result<Message, SinkError> {
+    ) -> Result<Bytes, SinkError> {
         let (link, requested_at) = (Arc::clone(self), Instant::now());
-        let exchange = async move { link.exchange(&message, requested_at, deadline).await };
-        let reply = self.thread.run(exchange).await?;
-        match reply.status {
-            Some(StatusCode::NO_RESPONDERS) => Err(no_responders()),
-            _ => Ok(reply),
+        // The large future is created on the link's thread, so that it is not copied on the way.
+        let exchange =
+            async move { Box::pin(link.exchange(&message, requested_at, deadline)).await };
+        match self.thread.run(exchange).await? {
+            Response::Payload(payload) => Ok(payload),
+            Response::NoResponders => Err(no_responders()),
         }
     }
 
-    async fn exchange(
+    /// Like [`Link::request`], for a caller that runs on the link's thread.
+    pub(crate) async fn exchange(
         &self,
         message: &Outgoing,
         requested_at: Instant,
         deadline: Instant,
-    ) -> Result<Message, SinkError> {
+    ) -> Result<Response, SinkError> {
         let mut guard = Some(self.lock(deadline).await?);
         for _ in 0..MAX_SEND_ATTEMPTS {
             // A message that was not queued still holds the lock, so the retry preserves order.
@@ -172,7 +177,8 @@ impl Link {
         {
             return Err(error.clone());
         }
-        let connected = timeout_at(deadline, self.connect()).await;
+        // Boxed, to keep the future of every request small.
+        let connected = Box::pin(timeout_at(deadline, self.connect())).await;
         let connected = connected.map_err(|_| connect_timeout())?.map(Arc::new);
         match &connected {
             Ok(connection) => slot.current = Some(Arc::clone(connection)),

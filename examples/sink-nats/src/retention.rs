@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use crate::connection::Outgoing;
 use crate::errors::no_responders;
 use crate::link::Link;
+use crate::outgoing::Outgoing;
 use crate::stream_info::{StreamConfig, StreamInfo};
 
 /// The maximum number of streams to inspect. A subject template can match one for every tenant.
@@ -35,9 +35,9 @@ pub(crate) async fn inspect(
 
 async fn look_up(link: &Arc<Link>, name: &str, deadline: Instant) -> Option<StreamInfo> {
     let subject = format!("$JS.API.STREAM.INFO.{name}");
-    let request = Arc::new(Outgoing::new(&subject, ""));
+    let request = Arc::new(Outgoing::new(subject.as_str(), ""));
     let reply = link.request(request, deadline, || no_responders(&subject));
-    let stream: StreamInfo = serde_json::from_slice(&reply.await.ok()?.payload).ok()?;
+    let stream: StreamInfo = serde_json::from_slice(&reply.await.ok()?).ok()?;
     // An error response has no configuration.
     (stream.config.name == name).then_some(stream)
 }

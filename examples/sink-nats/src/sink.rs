@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::HeaderMap;
+use async_nats::header::{HeaderName, IntoHeaderName as _, NATS_MESSAGE_ID};
 use async_trait::async_trait;
-use dispatch_api::message::Message;
+use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
     CheckStatus, Description, Diagnosis, Fingerprint, Guarantees, HostServices, ManagedSink,
     Ordering, Problems, Publish, inline_limit,
@@ -14,16 +14,13 @@ use dispatch_api::plugin::{
 use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use tokio::time::Instant;
 
-use crate::connection::Outgoing;
 use crate::errors::no_stream;
 use crate::link::Link;
 use crate::options::SinkOptions;
+use crate::outgoing::{Headers, Outgoing};
 use crate::retention::{inspect, interest_warning, limit_warnings};
 use crate::stream;
 use crate::subject::SubjectTemplate;
-
-/// The header by which a stream deduplicates messages.
-pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// The default limit on unacknowledged messages per sink.
 const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
@@ -116,24 +113,24 @@ impl Publish for NatsPublisher {
             .expand(message.tenant_id.as_deref(), &message.source_id)?;
 
         let message_id = message.deduplication_id();
-        let mut headers = HeaderMap::new();
+        let mut headers = Headers::for_hook();
         for (name, value) in message.attributes() {
             match check_header(name, &value) {
-                Ok(()) => headers.insert(name, &*value),
+                Ok(()) => headers.push(HeaderName::from_static(name), &value),
                 Err(_) if Message::may_omit(name) => {}
                 Err(error) => return Err(error),
             }
         }
         for (name, value) in message.own_attributes() {
-            headers.insert(&**name, &**value);
+            headers.push(name.as_str().into_header_name(), value);
         }
-        check_header(MESSAGE_ID, &message_id)?;
+        check_header("Nats-Msg-Id", &message_id)?;
         if self.duplicate_window != Some(Duration::ZERO) {
-            headers.insert(MESSAGE_ID, &*message_id);
+            headers.push(NATS_MESSAGE_ID, &message_id);
         }
 
         let record = Outgoing {
-            subject,
+            subject: subject.into(),
             headers,
             payload: message.payload(),
         };
@@ -141,6 +138,17 @@ impl Publish for NatsPublisher {
             record.check_size(max, "max_message_bytes")?;
         }
         Ok(record)
+    }
+
+    fn encode_delivery(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Outgoing, SinkError> {
+        self.encode(&match ctx.format() {
+            Format::Raw => Message::for_raw_delivery(envelope, ctx),
+            _ => Message::for_delivery(envelope, ctx, self.inline_max_bytes),
+        })
     }
 
     fn check_attribute(&self, name: &str, value: &str) -> Result<(), String> {
@@ -189,7 +197,7 @@ impl Publish for NatsPublisher {
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         let tenant = envelope.tenant_id().unwrap_or_default();
-        let default = || format!("{tenant}/{}", envelope.source_id());
+        let default = || [tenant, envelope.source_id()].join("/");
         Some(ctx.ordering_key().map_or_else(default, str::to_owned))
     }
 
@@ -218,7 +226,10 @@ impl Publish for NatsPublisher {
 /// Rejects a header value that contains a line break or NUL. A line break would start another
 /// header, or end the headers.
 fn check_header(name: &str, value: &str) -> Result<(), SinkError> {
-    match value.find(['\r', '\n', '\0']) {
+    match value
+        .bytes()
+        .position(|byte| matches!(byte, b'\r' | b'\n' | 0))
+    {
         None => Ok(()),
         Some(at) => Err(SinkError::permanent(
             "InvalidHeader",

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::connection::Outgoing;
 use crate::errors::{ApiError, NO_RESPONDERS, no_responders, no_stream, read_ack, rejected};
 use crate::link::Link;
+use crate::outgoing::Outgoing;
 
 /// The timeout for looking up the streams of a subject. It is short, because the JetStream API may
 /// not respond at all while it elects its own leader.
@@ -28,12 +28,12 @@ pub(crate) async fn publish(
         no_responders(shown_subject)
     });
     match request.await {
-        Ok(reply) => read_ack(&reply.payload),
+        Ok(reply) => read_ack(&reply),
         // Only a stream's leader subscribes to its subjects, so an election looks the same as a
         // missing stream.
         Err(error) if error.code() == NO_RESPONDERS => {
             let deadline = deadline.min(Instant::now() + LOOKUP_TIMEOUT);
-            match names(link, &message.subject, shown_subject, deadline).await {
+            match Box::pin(names(link, &message.subject, shown_subject, deadline)).await {
                 Ok(Some(names)) if names.is_empty() => Err(no_stream(shown_subject)),
                 _ => Err(error),
             }
@@ -54,7 +54,7 @@ pub(crate) async fn names(
     let reply = link
         .request(Arc::new(query), deadline, || no_stream(shown_subject))
         .await?;
-    match serde_json::from_slice(&reply.payload) {
+    match serde_json::from_slice(&reply) {
         // An error response also has a total of 0.
         Ok(StreamNames {
             error: Some(error), ..

@@ -2,14 +2,27 @@
 //! was lost.
 
 use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 #[derive(Clone, Copy)]
 struct State {
     until: Option<Instant>,
     is_lost: bool,
+}
+
+/// Each message has one. A `watch` channel would be several times as large.
+struct Shared {
+    state: Mutex<State>,
+    lost: Notify,
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The lease on a received message, as its handler sees it. It is cheap to clone.
@@ -20,7 +33,7 @@ struct State {
 /// message, and the handler's remaining work may be done twice.
 #[derive(Clone)]
 pub struct Lease {
-    state: watch::Receiver<State>,
+    shared: Arc<Shared>,
 }
 
 impl Lease {
@@ -33,21 +46,20 @@ impl Lease {
     /// Returns when the lease expires unless it is extended, or `None` if it does not expire.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
-        self.state.borrow().until
+        self.shared.state().until
     }
 
     /// Whether the lease was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.state.borrow().is_lost
+        self.shared.state().is_lost
     }
 
     /// Waits until the lease is lost. If it is never lost, the future never completes.
     pub async fn lost(&self) {
-        let mut state = self.state.clone();
-        if state.wait_for(|state| state.is_lost).await.is_err() {
-            // The extender was dropped, as at a settlement, so the lease can no longer be lost.
-            std::future::pending::<()>().await;
+        let lost = self.shared.lost.notified();
+        if !self.is_lost() {
+            lost.await;
         }
     }
 }
@@ -67,53 +79,55 @@ impl fmt::Debug for Lease {
 /// passed. Dropping the extender leaves the lease unchanged; if it was not lost, [`Lease::lost`]
 /// then never completes. All times are on Tokio's clock.
 pub struct LeaseExtender {
-    state: watch::Sender<State>,
+    shared: Arc<Shared>,
 }
 
 impl LeaseExtender {
     /// Creates an extender and its lease, which expires at `until`.
     #[must_use]
     pub fn new(until: Option<Instant>) -> (Self, Lease) {
-        let (sender, receiver) = watch::channel(State {
-            until,
-            is_lost: false,
+        let is_lost = false;
+        let shared = Arc::new(Shared {
+            state: Mutex::new(State { until, is_lost }),
+            lost: Notify::new(),
         });
-        (Self { state: sender }, Lease { state: receiver })
+        let lease = Lease {
+            shared: Arc::clone(&shared),
+        };
+        (Self { shared }, lease)
     }
 
     /// Moves the expiry to `until`, which may be earlier or later than before. Has no effect once
     /// the lease is lost.
     pub fn extend_to(&self, until: Instant) {
-        self.state.send_if_modified(|state| {
-            if state.is_lost {
-                return false;
-            }
+        let mut state = self.shared.state();
+        if !state.is_lost {
             state.until = Some(until);
-            true
-        });
+        }
     }
 
     /// Marks the lease as lost.
     pub fn lose(&self) {
-        self.state.send_modify(|state| state.is_lost = true);
+        self.shared.state().is_lost = true;
+        self.shared.lost.notify_waiters();
     }
 
     /// Returns when the lease expires unless it is extended.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
-        self.state.borrow().until
+        self.shared.state().until
     }
 
     /// Whether the lease was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.state.borrow().is_lost
+        self.shared.state().is_lost
     }
 }
 
 impl fmt::Debug for LeaseExtender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = *self.state.borrow();
+        let state = *self.shared.state();
         f.debug_struct("LeaseExtender")
             .field("until", &state.until)
             .field("is_lost", &state.is_lost)

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use async_nats::Subject;
 use bytes::Bytes;
 use dispatch_api::consume::SourceMeter;
 use dispatch_api::plugin::{HostServices, RateLimitedLog};
@@ -16,9 +17,10 @@ use super::checkpoint::Checkpoint;
 use super::durable::check_consumer;
 use super::identity::Identity;
 use super::info::ConsumerInfo;
-use crate::connection::Outgoing;
 use crate::errors::{self, ApiError};
+use crate::inbox::Response;
 use crate::link::Link;
+use crate::outgoing::Outgoing;
 use crate::stream;
 use crate::stream_info::StreamInfo;
 
@@ -52,7 +54,7 @@ pub(crate) struct ConsumerApi {
 /// The address to which a message's acknowledgements are sent.
 #[derive(Clone, Debug)]
 pub(super) struct ReplyTo {
-    pub(super) subject: Arc<str>,
+    pub(super) subject: Subject,
     /// [`Identity::deletions`] when the message arrived.
     pub(super) deletions: u64,
 }
@@ -239,19 +241,30 @@ impl ConsumerApi {
         // Look up the consumer first, because a busy subscription does not pull and would not
         // otherwise notice a deletion.
         let needed_at = Instant::now();
-        let lookup_guard = timeout_at(deadline, self.identity.lookups.lock()).await;
+        if !self.identity.was_current_at(needed_at) {
+            Box::pin(self.confirm_identity(needed_at, deadline)).await?;
+        }
+        self.acknowledge(reply, kind, deadline).await
+    }
+
+    /// Looks up the consumer, unless a concurrent settlement has just done so.
+    async fn confirm_identity(
+        &self,
+        needed_at: Instant,
+        deadline: Instant,
+    ) -> Result<(), SinkError> {
+        let _turn = timeout_at(deadline, self.identity.lookups.lock()).await;
         if !self.identity.was_current_at(needed_at)
             && let Err(error) = self.consumer(deadline).await
             && error.code() != STREAM_NOT_FOUND
         {
             return Err(error);
         }
-        drop(lookup_guard);
-        self.acknowledge(reply, kind, deadline).await
+        Ok(())
     }
 
     /// Sends an acknowledgement of the given `kind`, such as `+ACK`, and waits for the server to
-    /// confirm it.
+    /// confirm it. This must be called on the link's thread.
     ///
     /// # Errors
     ///
@@ -267,30 +280,21 @@ impl ConsumerApi {
             return Err(errors::consumer_deleted());
         }
 
-        let message = Outgoing::new(&*reply.subject, kind);
-        let no_responders = || {
-            errors::not_stored(
-                errors::CONSUMER_UNAVAILABLE,
-                "the consumer is not accepting acknowledgements: it was deleted, or a leader \
-                 election is in progress",
-            )
-        };
-        let confirmed = self
-            .link
-            .request(Arc::new(message), deadline, no_responders)
-            .await;
-
-        if confirmed
-            .as_ref()
-            .is_err_and(|error| error.code() == errors::CONSUMER_UNAVAILABLE)
-        {
-            // Look up the consumer. If it no longer exists, the lookup records the deletion. The
-            // next attempt then fails with a `Config` error, which ends the retries.
-            let _ = self.consumer(deadline).await;
+        let message = Outgoing::new(reply.subject.clone(), kind);
+        match self.link.exchange(&message, Instant::now(), deadline).await {
+            Ok(Response::Payload(_)) => return Ok(()),
+            Ok(Response::NoResponders) => {}
+            Err(error) => return Err(with_denied_subject(error, "$JS.ACK.>")),
         }
-        confirmed
-            .map(|_| ())
-            .map_err(|error| with_denied_subject(error, "$JS.ACK.>"))
+
+        // Look up the consumer. If it no longer exists, the lookup records the deletion. The next
+        // attempt then fails with a `Config` error, which ends the retries.
+        let _ = Box::pin(self.consumer(deadline)).await;
+        Err(errors::not_stored(
+            errors::CONSUMER_UNAVAILABLE,
+            "the consumer is not accepting acknowledgements: it was deleted, or a leader election \
+             is in progress",
+        ))
     }
 
     /// Publishes a message, and returns when a stream has stored it.
@@ -331,7 +335,7 @@ impl ConsumerApi {
             .await;
         let response = response.map_err(|error| with_denied_subject(error, &message.subject))?;
 
-        let mut response: Value = serde_json::from_slice(&response.payload).map_err(unexpected)?;
+        let mut response: Value = serde_json::from_slice(&response).map_err(unexpected)?;
         match response.get_mut("error") {
             Some(api_error) => serde_json::from_value(api_error.take()).map(Err),
             None => Ok(Ok(response)),

@@ -6,13 +6,14 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use async_nats::HeaderMap;
+use async_nats::header::NATS_MESSAGE_ID;
+use bytes::Bytes;
 use dispatch_api::consume::{SourceError, SubscriptionPlan};
 use tokio::time::Instant;
 
 use super::api::ConsumerApi;
 use super::info::ConsumerConfig;
-use crate::sink::MESSAGE_ID;
+use crate::outgoing::Headers;
 use crate::subject::check_publish_subject;
 
 /// The dead-letter policy of a subscription.
@@ -117,21 +118,18 @@ impl Destination<'_> {
 /// `Nats-*` headers are omitted, because they could make the stream reject the copy or treat it as
 /// a duplicate of the original. `id` becomes the copy's message id, so that moving a message twice
 /// stores one copy.
-pub(super) fn headers_of_copy(headers: &HeaderMap, id: &str) -> HeaderMap {
-    let mut copy = HeaderMap::new();
-    for (name, values) in headers.iter() {
-        let shown: &str = name.as_ref();
-        let is_reserved = shown
+pub(super) fn headers_of_copy(attributes: &[(String, Bytes)], id: &str) -> Headers {
+    let mut copy = Headers::default();
+    for (name, value) in attributes {
+        let is_reserved = name
             .get(..5)
             .is_some_and(|start| start.eq_ignore_ascii_case("nats-"));
-        if is_reserved {
-            continue;
-        }
-        for value in values {
-            copy.append(name.clone(), value.clone());
+        // The client has parsed each attribute as a header, so its name and value are valid.
+        if !is_reserved && let Ok(name) = name.parse() {
+            copy.push(name, &String::from_utf8_lossy(value));
         }
     }
-    copy.insert(MESSAGE_ID, id);
+    copy.push(NATS_MESSAGE_ID, id);
     copy
 }
 
@@ -141,16 +139,14 @@ mod tests {
 
     #[test]
     fn a_copy_has_its_own_id_and_all_headers_except_reserved_ones() {
-        let mut headers = HeaderMap::new();
-        for (name, value) in [
+        let headers = [
             ("X-Tag", "a"),
             ("X-Tag", "b"),
             ("Nats-Msg-Id", "m-1"),
             ("nats-rollup", "all"),
-        ] {
-            headers.append(name, value);
-        }
-        let copy = headers_of_copy(&headers, "HOOKS/7@1");
+        ]
+        .map(|(name, value)| (name.to_owned(), value.into()));
+        let copy = headers_of_copy(&headers, "HOOKS/7@1").to_map();
         let tags = copy.get_all("X-Tag").map(|value| value.as_str());
         assert_eq!(tags.collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(copy.get("Nats-Msg-Id").unwrap().as_str(), "HOOKS/7@1");

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::HeaderMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::SinkError;
@@ -17,7 +16,7 @@ use super::api::{ConsumerApi, ReplyTo};
 use super::dead_letter::{DeadLetter, headers_of_copy};
 use super::lease::ExtendedLease;
 use super::origin::Origin;
-use crate::connection::Outgoing;
+use crate::outgoing::Outgoing;
 
 /// The maximum retry delay. The server adds the delay to the current time in nanoseconds, which
 /// must not overflow.
@@ -28,8 +27,6 @@ pub(super) struct NatsDelivery {
     pub(super) api: Arc<ConsumerApi>,
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) received: Received,
-    /// The original headers, for a dead-letter copy.
-    pub(super) headers: HeaderMap,
     pub(super) origin: Origin,
     pub(super) reply: ReplyTo,
     pub(super) lease: ExtendedLease,
@@ -68,7 +65,7 @@ impl NatsDelivery {
         let durable = &self.api.settings.durable;
         let id = format!("{}@{}/{durable}", self.received.id(), self.origin.stored_at);
         let mut message = Outgoing::new(subject, self.received.body().clone());
-        message.headers = headers_of_copy(&self.headers, &id);
+        message.headers = headers_of_copy(self.received.attributes(), &id);
         self.api.store(message, self.api.deadline()).await
     }
 
@@ -79,7 +76,7 @@ impl NatsDelivery {
         if self.received.lease().is_lost() {
             return Err(SettleError::Lost(None));
         }
-        self.move_to_dead_letter().await
+        Box::pin(self.move_to_dead_letter()).await
     }
 
     /// Stops extending the lease, sends the final acknowledgement and waits for its confirmation.
@@ -98,7 +95,7 @@ impl NatsDelivery {
 
         // After the lease is lost, a nak or term would affect another receiver's delivery. An ack
         // is still correct, because the message was handled.
-        if !self.lease.end().await && settlement != Settlement::Ack {
+        if !self.lease.end() && settlement != Settlement::Ack {
             return Err(SettleError::Lost(None));
         }
         let acknowledge = || {
@@ -121,7 +118,7 @@ impl Delivery for NatsDelivery {
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
         let api = Arc::clone(&self.api);
         // Settlements share a lock, which a caller on an idle runtime must not hold.
-        let settling = async move { self.apply_settlement(settlement).await };
+        let settling = async move { Box::pin(self.apply_settlement(settlement)).await };
         let result = api.link.thread.run(settling).await;
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
         api.meter.settled(settlement.as_str(), code);

@@ -1,12 +1,13 @@
 //! Extends the ack wait of a received message until it is settled.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dispatch_api::consume::{Lease, LeaseExtender};
 use dispatch_api::plugin::ErrorChain;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
@@ -18,53 +19,131 @@ const MIN_EXTENSION_DELAY: Duration = Duration::from_millis(20);
 /// The "work in progress" acknowledgement, which restarts a message's ack wait.
 const PROGRESS: Bytes = Bytes::from_static(b"+WPI");
 
-/// The lease of a received message. A task extends it whenever half of the remaining time has
-/// passed, until the lease is ended or dropped. The lease is lost if it expires before the server
-/// confirms an extension.
+/// The leases of one subscription. Most messages are settled before their first extension, so they
+/// share one timer until then.
 #[derive(Debug)]
-pub(super) struct ExtendedLease {
-    extender: Arc<LeaseExtender>,
-    lease: Lease,
-    extending: AbortHandle,
-    /// Closed when the extension task ends.
-    ended: watch::Receiver<()>,
+pub(super) struct Leases {
+    api: Arc<ConsumerApi>,
+    ack_wait: Duration,
+    state: Mutex<State>,
 }
 
-impl ExtendedLease {
-    /// Starts the lease of a message that has just arrived.
-    ///
-    /// Must be called within a tokio runtime.
-    pub(super) fn begin(api: Arc<ConsumerApi>, reply: ReplyTo, ack_wait: Duration) -> Self {
-        let until = Instant::now() + ack_wait;
-        let (extender, lease) = LeaseExtender::new(Some(until));
-        let extender = Arc::new(extender);
-        let (running, ended) = watch::channel(());
-        let extending = extend(api, Arc::clone(&extender), reply, ack_wait);
-        let task = tokio::spawn(async move {
-            let _running = running;
-            extending.await;
+#[derive(Debug, Default)]
+struct State {
+    last_number: u64,
+    /// The leases that need no extension yet. All have the same length, so the first is due first.
+    fresh: BTreeMap<u64, Fresh>,
+    extending: BTreeMap<u64, AbortHandle>,
+}
+
+#[derive(Debug)]
+struct Fresh {
+    due: Instant,
+    extender: Arc<LeaseExtender>,
+    reply: ReplyTo,
+}
+
+impl Leases {
+    /// `runtime` is that of the link's thread.
+    pub(super) fn start(api: Arc<ConsumerApi>, ack_wait: Duration, runtime: &Handle) -> Arc<Self> {
+        let state = Mutex::default();
+        let leases = Arc::new(Self {
+            api,
+            ack_wait,
+            state,
         });
-        Self {
-            extending: task.abort_handle(),
-            ended,
-            extender,
+        runtime.spawn(run_timer(Arc::downgrade(&leases)));
+        leases
+    }
+
+    /// Starts the lease of a message that has just arrived. Also returns the handle through which
+    /// a handler observes it.
+    pub(super) fn begin(self: &Arc<Self>, reply: ReplyTo) -> (ExtendedLease, Lease) {
+        let now = Instant::now();
+        let (extender, lease) = LeaseExtender::new(Some(now + self.ack_wait));
+        let extender = Arc::new(extender);
+        let fresh = Fresh {
+            due: now + self.ack_wait / 2,
+            extender: Arc::clone(&extender),
+            reply,
+        };
+
+        let mut state = self.state();
+        state.last_number += 1;
+        let number = state.last_number;
+        state.fresh.insert(number, fresh);
+
+        let leases = Arc::clone(self);
+        (
+            ExtendedLease {
+                leases,
+                number,
+                extender,
+            },
             lease,
+        )
+    }
+
+    /// Gives each lease that is due its own task. Returns when the next one can be due.
+    fn extend_due(&self) -> Instant {
+        let (now, mut state) = (Instant::now(), self.state());
+        while let Some(first) = state.fresh.first_entry() {
+            if first.get().due > now {
+                return first.get().due;
+            }
+            let (
+                number,
+                Fresh {
+                    extender, reply, ..
+                },
+            ) = first.remove_entry();
+            let task = tokio::spawn(extend(
+                Arc::clone(&self.api),
+                extender,
+                reply,
+                self.ack_wait,
+            ));
+            state.extending.insert(number, task.abort_handle());
+        }
+        now + (self.ack_wait / 2).max(MIN_EXTENSION_DELAY)
+    }
+
+    fn stop(&self, number: u64) {
+        let mut state = self.state();
+        state.fresh.remove(&number);
+        if let Some(task) = state.extending.remove(&number) {
+            task.abort();
         }
     }
 
-    /// Returns the handle through which a handler observes the lease.
-    pub(super) fn lease(&self) -> Lease {
-        self.lease.clone()
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Stops the extension task and waits for it to end. Returns whether the lease is still held.
+/// Runs until the subscription and all its deliveries are gone.
+async fn run_timer(leases: Weak<Leases>) {
+    while let Some(due) = leases.upgrade().map(|leases| leases.extend_due()) {
+        sleep_until(due).await;
+    }
+}
+
+/// The lease of a received message. It is extended whenever half of the remaining time has passed,
+/// until it is ended or dropped. It is lost if it expires before the server confirms an extension.
+pub(super) struct ExtendedLease {
+    leases: Arc<Leases>,
+    number: u64,
+    extender: Arc<LeaseExtender>,
+}
+
+impl ExtendedLease {
+    /// Stops the extensions, and returns whether the lease is still held. This must be called on
+    /// the link's thread, so that no extension is being sent meanwhile.
     ///
-    /// This does not wait for an extension in flight. That extension precedes any later message on
-    /// the same connection, and the server processes them in order.
-    pub(super) async fn end(&self) -> bool {
-        self.extending.abort();
-        // No value is ever sent, so this returns when the task or its runtime drops the sender.
-        let _ = self.ended.clone().changed().await;
+    /// An extension in flight precedes any later message on the same connection, and the server
+    /// processes them in order.
+    pub(super) fn end(&self) -> bool {
+        self.leases.stop(self.number);
         let has_expired = self
             .extender
             .until()
@@ -78,7 +157,7 @@ impl ExtendedLease {
 
 impl Drop for ExtendedLease {
     fn drop(&mut self) {
-        self.extending.abort();
+        self.leases.stop(self.number);
     }
 }
 

@@ -28,6 +28,7 @@ use self::api::{ConsumerApi, STREAM_NOT_FOUND};
 use self::checkpoint::Checkpoint;
 use self::dead_letter::DeadLetter;
 use self::identity::Identity;
+use self::lease::Leases;
 use self::receive::{NatsSubscription, Shared};
 use crate::link::Link;
 use crate::options::SourceOptions;
@@ -175,8 +176,14 @@ impl Source for NatsSource {
 
         let durable = consumer::bind(&api, dead_letter.as_ref()).await?;
 
+        let api = Arc::new(api);
         let shared = Shared {
-            api: Arc::new(api),
+            leases: Leases::start(
+                Arc::clone(&api),
+                durable.ack_wait,
+                self.link.thread.handle()?,
+            ),
+            api,
             dead_letter: dead_letter.map(Arc::new),
             durable,
             in_flight: Arc::default(),

@@ -16,17 +16,16 @@ impl Origin {
     /// <pending>`, or the longer form with a domain and an account before the stream.
     pub(super) fn parse(reply: &str) -> Option<Self> {
         let rest = reply.strip_prefix("$JS.ACK.")?;
-        let tokens: Vec<&str> = rest.split('.').collect();
-        let first = match tokens.len() {
+        let first = match rest.bytes().filter(|byte| *byte == b'.').count() + 1 {
             7 => 2,
             9.. => 4,
             _ => return None,
         };
-        let number = |at: usize| tokens.get(first + at)?.parse::<u64>().ok();
+        let mut numbers = rest.split('.').skip(first).map(|it| it.parse().ok());
         Some(Self {
-            delivered: number(0)?,
-            sequence: number(1)?,
-            stored_at: number(3)?,
+            delivered: numbers.next()??,
+            sequence: numbers.next()??,
+            stored_at: numbers.nth(1)??,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use async_nats::Message;
+use async_nats::{HeaderMap, Message};
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::SinkError;
@@ -18,7 +18,7 @@ use super::dead_letter::DeadLetter;
 use super::delivery::NatsDelivery;
 use super::durable::Durable;
 use super::info::ConsumerInfo;
-use super::lease::ExtendedLease;
+use super::lease::Leases;
 use super::origin::Origin;
 use crate::errors;
 
@@ -50,6 +50,7 @@ pub(super) struct Shared {
     pub(super) api: Arc<ConsumerApi>,
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) durable: Durable,
+    pub(super) leases: Arc<Leases>,
     /// Every delivery in flight holds a clone of this `Arc`, so its reference count shows whether
     /// the subscription has unsettled deliveries.
     pub(super) in_flight: Arc<()>,
@@ -239,29 +240,16 @@ impl Shared {
         };
 
         let reply = ReplyTo {
-            subject: reply.as_str().into(),
+            subject: reply,
             deletions: self.api.identity.deletions(),
         };
-        let lease =
-            ExtendedLease::begin(Arc::clone(&self.api), reply.clone(), self.durable.ack_wait);
-
-        let headers = message.headers.unwrap_or_default();
-        let attributes = headers.iter().flat_map(|(name, values)| {
-            let name: &str = name.as_ref();
-            let pair = |value: &async_nats::HeaderValue| {
-                (
-                    name.to_owned(),
-                    Bytes::copy_from_slice(value.as_str().as_bytes()),
-                )
-            };
-            values.iter().map(pair)
-        });
+        let (lease, observed) = self.leases.begin(reply.clone());
 
         let id = format!("{}/{}", self.api.settings.stream, origin.sequence);
         let policy = self.dead_letter.as_ref();
         let is_last = policy.is_some_and(|policy| origin.delivered >= policy.max_attempts.into());
-        let received = Received::new(id, message.payload, lease.lease())
-            .with_attributes(attributes.collect())
+        let received = Received::new(id, message.payload, observed)
+            .with_attributes(message.headers.as_ref().map(attributes).unwrap_or_default())
             // The count saturates, because no attempt limit exceeds `u32::MAX`.
             .with_redelivery_count(Some(u32::try_from(origin.delivered).unwrap_or(u32::MAX)))
             .with_last_attempt(is_last)
@@ -271,11 +259,27 @@ impl Shared {
             api: Arc::clone(&self.api),
             dead_letter: self.dead_letter.clone(),
             received,
-            headers,
             origin,
             reply,
             lease,
             _in_flight: Arc::clone(&self.in_flight),
         })
     }
+}
+
+/// Converts headers to attributes, whose values share one allocation.
+fn attributes(headers: &HeaderMap) -> Vec<(String, Bytes)> {
+    let lines = || {
+        let headers = headers.iter();
+        headers.flat_map(|(name, values)| values.iter().map(move |value| (name, value.as_str())))
+    };
+    let mut values = String::with_capacity(lines().map(|(_, value)| value.len()).sum());
+    values.extend(lines().map(|(_, value)| value));
+
+    let (mut values, mut attributes) = (Bytes::from(values), Vec::with_capacity(headers.len()));
+    for (name, value) in lines() {
+        let name: &str = name.as_ref();
+        attributes.push((name.to_owned(), values.split_to(value.len())));
+    }
+    attributes
 }
