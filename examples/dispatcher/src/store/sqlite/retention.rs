@@ -403,11 +403,13 @@ mod tests {
 
     /// The SQLite instructions needed to delete one hook and its key, which lie between `count` old
     /// dead letters and `count` young hooks, after a restart.
+    ///
+    /// The ids are not random, because a search for the last key of an index takes one instruction less.
     fn cost_of_one_expiry(count: i64) -> u64 {
         let mut db = open::read_write(None).unwrap();
         db.execute_batch(&format!(
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i <= 2 * {count})
-             INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body) SELECT i, randomblob(16), i, 'github', NULL, '', x'' FROM n;
+             INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body) SELECT i, CAST(printf('%016d', i) AS BLOB), i, 'github', NULL, '', x'' FROM n;
              INSERT INTO repeats SELECT 'default', source, seq, id, kept_at FROM hooks;
              INSERT INTO dedupe_keys SELECT seq, 'default', source, -seq, id, kept_at FROM hooks;
              INSERT INTO claims SELECT seq, id, '', NULL FROM hooks;
