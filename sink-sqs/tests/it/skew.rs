@@ -98,15 +98,20 @@ async fn an_expired_signature_without_a_measure_is_transient() {
 async fn the_second_attempt_has_the_deadline_of_the_first() {
     count_only_idle_time();
     let (server, sink) = behind(OFF).await;
+    // The first request is rejected for its signing time, with a third of the time left.
+    let late = Fault::delay_after_storing(Duration::from_millis(400));
+    server.fault(Operation::SendMessage, late);
     server.fault(Operation::SendMessage, Fault::silence().always());
+
     let started = tokio::time::Instant::now();
-    let deadline = started + Duration::from_millis(300);
+    let deadline = started + Duration::from_millis(600);
     let error = sink
         .deliver(&envelope(), &ctx().with_deadline(deadline))
         .await
         .unwrap_err();
     assert_eq!(error.code(), "Timeout");
-    assert!(started.elapsed() < Duration::from_secs(3));
+    assert_eq!(server.requests_of(Operation::SendMessage).len(), 2);
+    assert!(deadline.elapsed() < Duration::from_millis(20));
 }
 
 #[tokio::test]

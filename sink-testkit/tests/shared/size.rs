@@ -3,7 +3,9 @@
 //! | `TEST_SIZE` | Runs |
 //! |---|---|
 //! | Unset or `small` | A few seeds, and small volumes |
-//! | `full` | The seeds and volumes of `.ci/run full`, with every regression seed |
+//! | `full` | The seeds and volumes of `.ci/run full` |
+//!
+//! A recorded regression runs at both sizes.
 
 use std::env::{VarError, var};
 

@@ -60,7 +60,13 @@ fn the_library_is_never_much_worse_than_a_plain_loop() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// No seed may break a guarantee. Chance makes a few exceed a bound, as the control shows.
+/// No seed may break a guarantee. About 4% exceed a bound, and the control shows that chance
+/// explains only a tenth of those. The library has these accepted costs:
+///
+/// - It makes a request for each failed or released message.
+/// - Its requests are less full if there are few callers.
+/// - The circuit breaker holds failed messages.
+/// - It resumes one backoff after an outage.
 #[test]
 fn drawn_situations_keep_the_guarantees_and_rarely_exceed_a_bound() {
     let program = match env::var_os("COMPARISON_CONTROL") {

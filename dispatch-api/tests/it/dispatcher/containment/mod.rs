@@ -50,8 +50,7 @@ fn faults_delay_nobody_else() {
 
 #[test]
 fn seeds_that_once_found_a_fault_pass() {
-    let seeds = first_or_all(2, REGRESSIONS);
-    check(&Vec::from_iter(seeds.map(Scenario::draw)), 100);
+    check(&REGRESSIONS.map(Scenario::draw), 100);
 }
 
 #[test]

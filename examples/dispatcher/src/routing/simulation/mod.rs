@@ -176,7 +176,7 @@ fn seeds_that_once_found_a_fault_pass() {
         251_915, // A removed route returns with a sink that has become ordered meanwhile.
     ];
 
-    for seed in seeds.into_iter().step_by(sized(5, 1)) {
+    for seed in seeds {
         let scenario = Scenario {
             page_len: None,
             ..Scenario::draw_without_followers(seed)

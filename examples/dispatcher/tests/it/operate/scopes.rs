@@ -9,7 +9,6 @@ use super::shop::Shop;
 use crate::support::service::Service;
 use crate::support::stores::on_both_stores;
 use crate::support::{self, Ran, client_builder, has, signal};
-use crate::test_size::sized;
 use crate::wait::HANG_TIMEOUT;
 
 const TENANT_SCOPES: &str = "audit:read claims:read dlq:read hooks:read metrics:read \
@@ -116,7 +115,7 @@ async fn every_route_requires_exactly_its_scopes() {
         .chain(GLOBAL_SCOPES.split(' '))
         .collect();
     let mut grants = vec![String::new()];
-    for scope in all.iter().step_by(sized(4, 1)) {
+    for scope in &all {
         let others: Vec<&str> = all.iter().copied().filter(|other| other != scope).collect();
         grants.extend([(*scope).to_owned(), others.join(" ") + " tenant:*"]);
     }

@@ -93,8 +93,9 @@ async fn run_regressions(store: Store) {
     let mut cases = regressions::all();
     let only = variable::<String>("ROUTING_RULE");
     cases.retain(|(rule, _)| only.as_ref().is_none_or(|text| rule.contains(text)));
-    let cases = cases.into_iter().step_by(only.map_or(sized(5, 1), |_| 1));
-    let cases = cases.map(|(rule, sequence)| (format!("\"{rule}\""), sequence));
+    let cases = cases
+        .into_iter()
+        .map(|(rule, sequence)| (format!("\"{rule}\""), sequence));
     run_all(&store, cases, Duration::ZERO).await;
 }
 
