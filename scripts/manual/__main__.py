@@ -4,7 +4,7 @@ import argparse
 import subprocess
 from pathlib import Path
 
-from . import examples, links, reference, shell
+from . import examples, links, readme, reference, shell
 
 
 def main() -> None:
@@ -14,7 +14,7 @@ def main() -> None:
     )
     write = parser.parse_args().write
 
-    problems = list(links.missing_pages())
+    problems = [*links.missing_pages(), *readme.problems()]
     for path, text in reference.pages().items():
         if write:
             path.write_text(text)

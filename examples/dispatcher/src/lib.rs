@@ -84,7 +84,7 @@ pub use crate::store::Store;
 #[doc = include_str!("../../../docs/library.md")]
 struct LibraryGuide;
 
-/// Compiles the example on the repository's front page.
+/// Compiles the examples on the repository's front page.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 struct FrontPage;
