@@ -83,7 +83,13 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// settlement, the message may stay hidden until its visibility timeout expires.
 ///
 /// On the last attempt that a redrive policy allows, `RetryAfter` and `Drop` make the message
-/// visible immediately instead. The next receive then moves it to the dead-letter queue.
+/// visible immediately instead. The next receive then moves it to the dead-letter queue. Under such
+/// a policy, `Drop` also releases a message that has no receive count, because any attempt may be
+/// its last.
+///
+/// A message can arrive more often than the known policy allows, for example if the policy was raised
+/// after the subscription opened. A retry or drop then makes no request, and fails with `Refused`.
+/// The message returns when its visibility timeout expires, which can be before the retry's delay ends.
 ///
 /// With the option `batch_settlement`, up to ten settlements share a request, and each still has
 /// its own result. On a standard queue, a `Consumer` delays an ack to fill the batch while other
