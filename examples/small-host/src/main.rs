@@ -3,7 +3,10 @@
 //! It has no storage: it responds with 204 once the tenant's queue has stored a hook, and otherwise
 //! with 503, so that the sender retries. It does not authenticate requests.
 //!
-//! SIGHUP reloads the sinks and tenants from the configuration file.
+//! SIGHUP reloads the sinks and tenants from the configuration file. If the file is invalid, or a
+//! new or changed sink fails its check, the routes stay as they are. `GET /health` responds with 503
+//! if a sink in use fails its check. An inconclusive check passes, such as that of a `{tenant_id}`
+//! template.
 
 mod config;
 mod routing;
