@@ -1,4 +1,4 @@
-//! Runs clients in alternating rounds, and prints their ratios to `aws-sdk-sqs`.
+//! Runs clients in alternating rounds, and prints their ratios to a reference client and to a baseline.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +13,11 @@ use crate::table::{Table, median, number, number_and_ratio};
 pub(crate) trait Choice: ValueEnum + Copy + Eq + Send + Sync + 'static {
     fn title(self) -> String;
 
+    /// Returns whether this client is also measured in the baseline. The reference never is.
+    fn has_baseline(self) -> bool {
+        true
+    }
+
     fn name(self) -> String {
         let value = self.to_possible_value().expect("no variant is skipped");
         value.get_name().to_owned()
@@ -23,6 +28,8 @@ pub(crate) trait Choice: ValueEnum + Copy + Eq + Send + Sync + 'static {
 pub(crate) trait Measurement {
     /// The subcommand that runs a client, given its name, a case and an address.
     const SUBCOMMAND: &'static str;
+    /// Whether this build has the client that the others are compared with.
+    const HAS_REFERENCE: bool = cfg!(feature = "peers");
 
     /// Returns the messages per second.
     fn rate(&self) -> f64;
@@ -48,13 +55,13 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
     /// Runs all rounds. `measure` gets the client's command, and appends the server's address.
     pub(crate) fn run<Trial: Measurement>(
         &self,
-        sdk: Client,
+        reference: Client,
         runs_in: fn(Client, Case) -> bool,
         measure: impl Fn(Command, Case) -> Result<Trial, Failure>,
     ) -> Result<Results<Trial>, Failure> {
         let own = std::env::current_exe()?;
         let cases = selected(&self.cases);
-        let systems = self.systems(sdk);
+        let systems = self.systems(reference, Trial::HAS_REFERENCE);
         let empty_row = |case: &Case| Row {
             name: case.name(),
             title: case.title(),
@@ -81,28 +88,32 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
         }
 
         println!(
-            "{}; medians of {} rounds. Ratios are to the SDK loop.",
+            "{}; medians of {} rounds. Ratios are to the column \"{}\".",
             Machine::this(),
-            self.rounds
+            self.rounds,
+            reference.title()
         );
         Ok(Results {
             columns: systems.iter().map(System::title).collect(),
-            sdk_column: systems.iter().position(|system| system.client == sdk),
+            reference_column: systems.iter().position(|system| system.client == reference),
+            baseline_columns: (0..systems.len())
+                .filter(|&column| systems[column].baseline.is_some())
+                .collect(),
             rows,
         })
     }
 
-    fn systems(&self, sdk: Client) -> Vec<System<'_, Client>> {
+    fn systems(&self, reference: Client, has_reference: bool) -> Vec<System<'_, Client>> {
         let baseline = self.baseline.as_deref();
         let mut systems = Vec::new();
         for &client in selected(&self.clients) {
-            if client != sdk || cfg!(feature = "peers") {
+            if client != reference || has_reference {
                 systems.push(System {
                     client,
                     baseline: None,
                 });
             }
-            if client != sdk && baseline.is_some() {
+            if client != reference && client.has_baseline() && baseline.is_some() {
                 systems.push(System { client, baseline });
             }
         }
@@ -135,7 +146,9 @@ impl<Client: Choice> System<'_, Client> {
 /// The trials of a run, with a row for each case and a column for each system.
 pub(crate) struct Results<Trial> {
     columns: Vec<String>,
-    sdk_column: Option<usize>,
+    reference_column: Option<usize>,
+    /// Each follows the column of the same client in this build.
+    baseline_columns: Vec<usize>,
     rows: Vec<Row<Trial>>,
 }
 
@@ -154,12 +167,32 @@ impl<Trial> Results<Trial> {
             table.add(&[&row.name, &row.title], cells);
         }
         table.print(caption);
+        self.print_baseline_ratios(figure);
     }
 
-    /// Returns a system's median, and its ratio to that of the SDK.
+    fn print_baseline_ratios(&self, figure: fn(&Trial) -> f64) {
+        let titles = self
+            .baseline_columns
+            .iter()
+            .map(|column| &self.columns[column - 1]);
+        let mut table = Table::new(&["Case"], titles);
+        for row in &self.rows {
+            let median_of = |column: usize| median(row.trials[column].iter().map(figure));
+            let ratio = |&column: &usize| {
+                Some(format!(
+                    "{:.2} ×",
+                    median_of(column - 1)? / median_of(column)?
+                ))
+            };
+            table.add(&[&row.name], self.baseline_columns.iter().map(ratio));
+        }
+        table.print("The same, as a ratio to the baseline:");
+    }
+
+    /// Returns a system's median, and its ratio to that of the reference.
     fn cell(&self, row: &Row<Trial>, column: usize, figure: fn(&Trial) -> f64) -> Option<String> {
         let median_of = |column: usize| median(row.trials[column].iter().map(figure));
-        let reference = self.sdk_column.filter(|&sdk| sdk != column);
+        let reference = self.reference_column.filter(|&it| it != column);
         Some(number_and_ratio(
             median_of(column)?,
             reference.and_then(median_of),

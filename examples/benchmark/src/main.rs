@@ -1,4 +1,4 @@
-//! Benchmarks of the dispatcher and of sink-sqs.
+//! Benchmarks of the dispatcher and of its plugins.
 //!
 //! `benchmark service` puts a dispatcher under load and compares it with other systems.
 //!
@@ -6,8 +6,10 @@
 //! process of its own, and compares the CPU that they use for one message.
 //!
 //! `benchmark produce` and `benchmark consume` compare the rate, the requests and the CPU time of
-//! senders and of consumers, in named cases.
+//! senders and of consumers, in named cases. `benchmark brokers` compares those of NATS and Kafka.
 
+#[cfg(feature = "nats")]
+mod brokers;
 mod client;
 mod compare;
 mod consume;
@@ -36,7 +38,7 @@ use clap::{Parser, Subcommand};
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures the dispatcher, and sink-sqs against other clients of SQS")]
+#[command(about = "Measures the dispatcher, and its plugins against other clients")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -56,6 +58,12 @@ enum Command {
     Consume(consume::Options),
     /// Runs one consumer until its standard input ends
     Consumer(consume::client::Options),
+    /// Compares the NATS and Kafka plugins with async-nats and rdkafka, on real servers
+    #[cfg(feature = "nats")]
+    Brokers(brokers::Options),
+    /// Runs one client of NATS or Kafka in one case and prints one line of JSON
+    #[cfg(feature = "nats")]
+    BrokerClient(brokers::client::Options),
     /// Compares `dispatcher send` with batches of aws-sdk-sqs that are filled by hand
     Send(send::Options),
     /// Runs the queue server on a free port until its standard input ends
@@ -114,6 +122,10 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
         Command::Producer(options) => produce::client::run(&options),
         Command::Consume(options) => consume::run(&options),
         Command::Consumer(options) => consume::client::run(&options),
+        #[cfg(feature = "nats")]
+        Command::Brokers(options) => brokers::run(&options),
+        #[cfg(feature = "nats")]
+        Command::BrokerClient(options) => brokers::client::run(&options),
         Command::Send(options) => send::run(&options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),
         Command::Client {

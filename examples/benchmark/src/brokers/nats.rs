@@ -1,0 +1,123 @@
+//! Loops of the core `async-nats` client.
+
+use std::sync::Arc;
+
+use async_nats::header::NATS_MESSAGE_ID;
+use async_nats::{Client, HeaderMap, Message};
+use futures_util::StreamExt as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::job::{Job, Producer, body};
+use crate::Failure;
+
+/// The default limit of a `Sender` over the plugin.
+const MAX_SENDS: usize = 128;
+/// The default batch of the JetStream client, which requests more when half of it is left.
+const PREFETCH: usize = 200;
+
+struct Publisher {
+    client: Client,
+    subject: async_nats::Subject,
+    slots: Semaphore,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    error: Option<ApiError>,
+}
+
+#[derive(Deserialize)]
+struct ApiError {
+    description: String,
+}
+
+fn check(response: &Message) -> Result<(), Failure> {
+    let Response { error } = serde_json::from_slice(&response.payload)?;
+    error.map_or(Ok(()), |error| Err(error.description.into()))
+}
+
+/// Calls the JetStream API.
+pub(super) async fn api<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    request: String,
+) -> Result<T, Failure> {
+    let response = client
+        .request(format!("$JS.API.{path}"), request.into())
+        .await?;
+    check(&response)?;
+    Ok(serde_json::from_slice(&response.payload)?)
+}
+
+impl Producer for Publisher {
+    async fn produce(&self, number: usize) -> Result<(), Failure> {
+        let _slot = self.slots.acquire().await?;
+        let mut headers = HeaderMap::new();
+        headers.insert(NATS_MESSAGE_ID, number.to_string());
+        let request = self
+            .client
+            .request_with_headers(self.subject.clone(), headers, body(number));
+        check(&request.await?)
+    }
+}
+
+pub(super) async fn send(job: &Arc<Job>) -> Result<(), Failure> {
+    let publisher = Publisher {
+        client: async_nats::connect(&job.addr).await?,
+        subject: job.name.clone().into(),
+        slots: Semaphore::new(MAX_SENDS),
+    };
+    job.send_all(publisher).await
+}
+
+pub(super) async fn consume(job: &Arc<Job>, prefetches: bool) -> Result<(), Failure> {
+    let (name, workload) = (&job.name, job.workload);
+    let client = async_nats::connect(&job.addr).await?;
+    let config = json!({"durable_name": name, "ack_policy": "explicit", "max_ack_pending": 1_000});
+    let request = json!({"stream_name": name, "config": config}).to_string();
+    let path = format!("CONSUMER.DURABLE.CREATE.{name}.{name}");
+    api::<Response>(&client, &path, request).await?;
+
+    let pull = format!("$JS.API.CONSUMER.MSG.NEXT.{name}.{name}");
+    let inbox = client.new_inbox();
+    let mut messages = client.subscribe(inbox.clone()).await?;
+    let mut handlers = JoinSet::<Result<(), Failure>>::new();
+    let (mut requested, mut remaining) = (0, workload.messages);
+    while remaining > 0 {
+        while let Some(handled) = handlers.try_join_next() {
+            handled??;
+        }
+        let batch = match prefetches {
+            false => workload.tasks - handlers.len() - requested,
+            true if requested <= PREFETCH / 2 => PREFETCH - requested,
+            true => 0,
+        };
+        if batch > 0 {
+            client
+                .publish_with_reply(pull.clone(), inbox.clone(), batch.to_string().into())
+                .await?;
+            requested += batch;
+        }
+        tokio::select! {
+            message = messages.next(), if handlers.len() < workload.tasks => {
+                let message = message.ok_or("the subscription ended")?;
+                handlers.spawn(handle(Arc::clone(job), client.clone(), message));
+                requested -= 1;
+                remaining -= 1;
+            }
+            Some(handled) = handlers.join_next() => handled??,
+        }
+    }
+    handlers.join_all().await.into_iter().collect()
+}
+
+async fn handle(job: Arc<Job>, client: Client, message: Message) -> Result<(), Failure> {
+    let reply = message.reply.ok_or("the server rejected a pull")?;
+    job.handle(&message.payload).await;
+    client.request(reply, "+ACK".into()).await?;
+    Ok(())
+}
