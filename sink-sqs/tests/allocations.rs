@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use allocation_counter::measure;
 use dispatch_api::plugin::HostServices;
@@ -66,7 +67,7 @@ fn a_send_in_a_full_batch_makes_at_most_15_allocations() {
 }
 
 #[test]
-fn a_waiting_send_takes_at_most_3_kb() {
+fn a_waiting_send_takes_at_most_3_kb_and_returns_it_when_dropped() {
     const SENDS: i64 = 10_000;
 
     with_queue(|runtime, queue| {
@@ -82,5 +83,16 @@ fn a_waiting_send_takes_at_most_3_kb() {
         let bytes = measure(|| runtime.block_on(start_all)).bytes_current / SENDS;
         println!("{bytes} bytes per waiting send, including a body of 100");
         assert!(bytes <= 3_000);
+
+        let drop_all = async {
+            drop(waiting);
+            // Each step also lets the runtime remove some of the cancelled tasks.
+            for _ in 0..1_000 {
+                tokio::time::advance(Duration::from_millis(1)).await;
+            }
+        };
+        let left = bytes + measure(|| runtime.block_on(drop_all)).bytes_current / SENDS;
+        println!("{left} bytes per dropped send");
+        assert!(left <= 100);
     });
 }

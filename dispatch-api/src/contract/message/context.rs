@@ -292,7 +292,10 @@ impl DeliveryContext {
         self
     }
 
-    pub(crate) fn format(&self) -> Format {
+    /// Returns the format in which the message is published. A sink can use it to choose
+    /// [`Message::for_raw_delivery`](super::Message::for_raw_delivery), which computes no digest.
+    #[must_use]
+    pub fn format(&self) -> Format {
         self.format
     }
 

@@ -15,6 +15,8 @@ const TICK: Duration = Duration::from_millis(30);
 const MAX_PROBE_TICKS: usize = 20;
 /// A runtime is idle if it has not ticked for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The table of sends does not shrink below this.
+const MIN_CAPACITY: usize = 256;
 
 /// The task that checks the sends from one runtime, for as long as there are any.
 pub(super) struct Watcher<D> {
@@ -45,6 +47,10 @@ impl<D: Send + 'static> Watcher<D> {
         sleep(TICK).await;
 
         let mut state = lock(&self.watchdog.state);
+        // The table would otherwise keep the memory of the largest burst.
+        let needed = MIN_CAPACITY.max(4 * state.sends.len());
+        state.sends.shrink_to(needed);
+
         if state.sends.is_empty() {
             state.remove_runtime(self.runtime.take());
         }
