@@ -27,10 +27,6 @@ const NO_CONSUMER: u32 = 10014;
 /// The JetStream error number for a consumer that already exists with another configuration.
 const CONSUMER_EXISTS: u32 = 10148;
 
-/// The time after a pull's expiry at which the source stops waiting for its status and looks up the
-/// consumer.
-const EXPIRY_MARGIN: Duration = Duration::from_millis(100);
-
 pub(super) const STREAM_NOT_FOUND: &str = "StreamNotFound";
 
 /// The JetStream API of one consumer of one stream.
@@ -179,11 +175,13 @@ impl ConsumerApi {
         Ok(streams.unwrap_or_default())
     }
 
-    /// Pulls up to `max` messages, and passes each to `on_message` as it arrives.
+    /// Pulls up to `max` messages, and passes each to `on_message` as it arrives. The server has
+    /// `margin` to report that the pull has expired.
     pub(super) async fn pull(
         &self,
         max: usize,
         wait: Duration,
+        margin: Duration,
         on_message: &(dyn Fn(async_nats::Message) + Send + Sync),
     ) -> Result<(), SinkError> {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.path());
@@ -196,7 +194,7 @@ impl ConsumerApi {
         // The pull therefore also counts as ended once its expiry has passed and the consumer is
         // found to exist.
         let has_expired = async {
-            sleep(wait + EXPIRY_MARGIN).await;
+            sleep(wait + margin).await;
             matches!(self.consumer(deadline).await, Ok(Some(_)))
         };
         let pulled = tokio::select! {

@@ -16,6 +16,8 @@ pub(super) struct Durable {
     pub(super) ack_wait: Duration,
     pub(super) wait: Duration,
     pub(super) max_batch: usize,
+    /// Whether the server repeats the original intervals between messages.
+    pub(super) replays: bool,
 }
 
 /// Checks that a consumer meets the source's requirements and matches its options.
@@ -67,6 +69,7 @@ pub(super) fn check_consumer(
             ack_wait,
             wait: wait_limit.min(config.wait),
             max_batch: batch_limit.unwrap_or(MAX_BATCH).min(MAX_BATCH),
+            replays: found.replay_policy == "original",
         });
     };
 

@@ -32,6 +32,8 @@ pub(super) struct ConsumerConfig {
     pub(super) headers_only: bool,
     #[serde(skip_serializing)]
     pub(super) inactive_threshold: i64,
+    #[serde(skip_serializing)]
+    pub(super) replay_policy: String,
 }
 
 impl ConsumerConfig {

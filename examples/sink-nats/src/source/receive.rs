@@ -12,6 +12,7 @@ use dispatch_api::SinkError;
 use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
 use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::api::{ConsumerApi, ReplyTo};
 use super::dead_letter::DeadLetter;
@@ -21,6 +22,13 @@ use super::info::ConsumerInfo;
 use super::lease::ExtendedLease;
 use super::origin::Origin;
 use crate::errors;
+
+/// The time after a pull's expiry at which the source stops waiting for its status and looks up the
+/// consumer.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(100);
+
+/// The margin where a missing status shows a withheld message. It must exceed a round trip.
+const REPLAY_MARGIN: Duration = Duration::from_secs(1);
 
 /// An open subscription to a durable consumer.
 #[derive(Debug)]
@@ -105,11 +113,21 @@ impl Shared {
                 arrived.push(delivery);
             }
         };
-        let mut pulled = self.api.pull(max, wait, &on_message).await;
+
+        // While the server waits to replay a message, it counts that message nowhere. The only sign
+        // is that it does not report the expiry of pulls.
+        let awaits_replay = self.durable.replays && self.is_batch_run.load(Ordering::Relaxed);
+        let margin = match awaits_replay {
+            true => REPLAY_MARGIN.min(self.api.settings.timeout / 2),
+            false => EXPIRY_MARGIN,
+        };
+        let began = Instant::now();
+        let mut pulled = self.api.pull(max, wait, margin, &on_message).await;
+        let is_replaying = awaits_replay && began.elapsed() >= wait + margin;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
 
         if pulled.is_ok() && arrived.is_empty() {
-            match self.confirm_empty().await {
+            match self.confirm_empty(is_replaying).await {
                 Ok(polled) => return Ok(polled),
                 Err(error) => pulled = Err(error),
             }
@@ -144,10 +162,11 @@ impl Shared {
     ///
     /// Withheld messages are an error only in a batch run, which would otherwise end too early. In
     /// any other run, other subscribers may simply be busy.
-    async fn confirm_empty(&self) -> Result<Polled, SinkError> {
+    async fn confirm_empty(&self, is_replaying: bool) -> Result<Polled, SinkError> {
         static WITHHELD: RateLimitedLog = RateLimitedLog::new();
         let info = self.api.consumer(self.api.deadline()).await?;
-        let info = info.ok_or_else(errors::consumer_deleted)?;
+        let mut info = info.ok_or_else(errors::consumer_deleted)?;
+        info.num_pending = info.num_pending.max(is_replaying.into());
         let (limit, withheld) = (info.config.max_ack_pending.unwrap_or(0), info.num_pending);
         if withheld == 0 {
             return Ok(Polled::Empty);

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::HeaderMap;
-use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull, push};
+use async_nats::jetstream::consumer::{
+    AckPolicy, DeliverPolicy, PullConsumer, ReplayPolicy, pull, push,
+};
 use async_nats::jetstream::stream;
 use dispatch_api::consume::{
     Consumer, ConsumerSettings, Delivery, Observer, Received, SettleError, Settlement, Source as _,
@@ -148,6 +150,33 @@ async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
     let error = subscription.receive(at_most(1)).await.unwrap_err();
     assert_eq!(parts(&error), ("transient", "MaxAckPending"));
     assert!(error.text().contains("max_ack_pending of 1"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_batch_run_waits_for_the_last_message_of_a_replay() {
+    let server = NatsServer::start("");
+    let stream = server.create_stream().await;
+    publish(&server, "first").await;
+    // The server repeats this gap, which outlasts several pulls.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    publish(&server, "last").await;
+    publish_to(&server, "hooks.globex", "foreign").await;
+    let config = pull::Config {
+        replay_policy: ReplayPolicy::Original,
+        ack_wait: Duration::from_secs(30),
+        ..filtered()
+    };
+    stream.create_consumer(config).await.unwrap();
+
+    let subscription = open(&server, |options| options.ack_wait_ms = None)
+        .await
+        .unwrap();
+    let mut settings = ConsumerSettings::default();
+    settings.until_empty = true;
+    let handler = |_: Received| std::future::ready(Settlement::Ack);
+    let report = soon(Consumer::new(settings).run(subscription, handler, Stop::new())).await;
+    assert_eq!(report.acked, 2);
 }
 
 #[tokio::test]

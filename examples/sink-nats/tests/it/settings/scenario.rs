@@ -242,7 +242,6 @@ impl<'a> Group<'a> {
                 }
                 // A retry can take longer than a poll.
                 Ok(None) if self.count("num_ack_pending").await > Some(0) => {}
-                Ok(None) if self.awaits_last_replay() => {}
                 Ok(None) => break,
                 Err(error) => {
                     let text = format!("{}: {}", error.code(), error.text());
@@ -257,13 +256,6 @@ impl<'a> Group<'a> {
             }
         }
         subscription.close().await;
-    }
-
-    /// The server does not count the message that it is about to replay, so a source cannot see the
-    /// last one.
-    fn awaits_last_replay(&self) -> bool {
-        let settled = self.handled.len() + self.dropped.len();
-        self.row.event == Event::SendsAreSpread && settled + 1 == self.confirmed.len()
     }
 
     async fn handle(&mut self, delivery: Box<dyn Delivery>) -> Result<(), SettleError> {
