@@ -89,7 +89,9 @@
 //! With `start = "latest"`, a partition without a committed offset starts where it ended when the
 //! source opened. That position is committed when the partition is assigned, and a restart then
 //! skips nothing. A partition or topic that is created while the source runs starts at its beginning,
-//! but one that was created before it opened starts at its end.
+//! but one that was created before it opened starts at its end, because the group's offsets do not show
+//! whether it is new or was never read. To avoid that, change to `earliest` once every partition has
+//! an offset.
 //!
 //! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
 //! any Tokio runtime.

@@ -36,6 +36,16 @@ pub(super) struct Position {
     pub(super) metadata: Option<String>,
 }
 
+impl Position {
+    fn add_to(&self, list: &mut TopicPartitionList, topic: &str) -> KafkaResult<()> {
+        let mut element = list.add_partition(topic, self.partition);
+        if let Some(metadata) = &self.metadata {
+            element.set_metadata(metadata);
+        }
+        element.set_offset(Offset::Offset(self.offset))
+    }
+}
+
 /// A consumer. It leaves its group when it is dropped.
 pub(super) struct Member {
     /// The consumer, and a sender that never sends. The sender is dropped after the consumer, so
@@ -133,7 +143,14 @@ impl Member {
                 continue;
             }
 
-            let start = context.offsets().start(partition);
+            let (resumed, start) = {
+                let (mut offsets, timestamp) = (context.offsets(), message.timestamp().to_millis());
+                let resumed = offsets.undo_reset(partition, message.offset(), timestamp);
+                (resumed, offsets.start(partition))
+            };
+            if resumed.is_some_and(|next| self.seek(partition, Offset::Offset(next)).is_ok()) {
+                continue;
+            }
             match start.filter(|start| message.offset() < *start) {
                 // If the seek fails, the next skipped record repeats it.
                 Some(start) => drop(self.seek(partition, Offset::Offset(start))),
@@ -293,13 +310,9 @@ impl Member {
     /// Commits these positions, and blocks until the broker responds.
     pub(super) fn commit(&self, positions: &[Position]) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
-        let added = positions.iter().try_for_each(|position| {
-            let mut element = list.add_partition(&self.topic, position.partition);
-            if let Some(metadata) = &position.metadata {
-                element.set_metadata(metadata);
-            }
-            element.set_offset(Offset::Offset(position.offset))
-        });
+        let added = positions
+            .iter()
+            .try_for_each(|it| it.add_to(&mut list, &self.topic));
         let sent = added.and_then(|()| self.consumer().commit(&list, CommitMode::Sync));
         sent.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
 
@@ -356,6 +369,32 @@ impl Context {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Commits the unconfirmed starting positions of partitions that are being revoked, because
+    /// their next owner may have opened later. The client rejoins only after the response.
+    fn hand_over_starts(
+        &self,
+        consumer: &BaseConsumer<Self>,
+        revoked: &TopicPartitionList,
+    ) -> KafkaResult<()> {
+        let mut starts = TopicPartitionList::new();
+        for element in revoked.elements() {
+            let partition = element.partition();
+            if let Some(offset) = self.offsets().never_committed(partition) {
+                let metadata = self.topic_ids().metadata(partition);
+                let position = Position {
+                    partition,
+                    offset,
+                    metadata,
+                };
+                position.add_to(&mut starts, element.topic())?;
+            }
+        }
+        match starts.count() {
+            0 => Ok(()),
+            _ => consumer.commit(&starts, CommitMode::Async),
+        }
+    }
 }
 
 impl ClientContext for Context {
@@ -379,6 +418,9 @@ impl ConsumerContext for Context {
             return;
         };
         let revoked_partitions = partitions(revoked);
+        if let Err(error) = self.hand_over_starts(consumer, revoked) {
+            tracing::warn!(error = %ErrorChain(&error), "failed to commit starting positions");
+        }
 
         // A partition that is revoked while paused would still be paused when it is assigned again.
         let paused = &self.offsets().paused & &revoked_partitions;

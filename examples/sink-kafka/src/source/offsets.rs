@@ -36,6 +36,10 @@ struct Partition {
     blocked_until: Option<Instant>,
     /// Records before this offset are skipped. It is cleared when the first record is taken.
     start: Option<i64>,
+    /// The offset and timestamp of the first record that the client returned.
+    first: Option<(i64, i64)>,
+    /// Whether the client has returned to that record before.
+    was_reset: bool,
 }
 
 /// The state of all records that one subscription has taken from the client.
@@ -100,6 +104,8 @@ impl Offsets {
                 committed: offset,
                 blocked_until: None,
                 start: None,
+                first: None,
+                was_reset: false,
             }
         })
     }
@@ -115,6 +121,31 @@ impl Offsets {
     /// Returns the starting position of a partition, until a record has reached it.
     pub(super) fn start(&self, partition: i32) -> Option<i64> {
         self.partitions.get(&partition)?.start
+    }
+
+    /// Returns the offset at which to continue, if this record shows that the client has gone back
+    /// to its first record.
+    ///
+    /// If a rebalance interrupts librdkafka's lookup of a partition's beginning, it looks it up
+    /// twice, and applies the second result even after records were consumed. Only one reset is
+    /// undone, because a truncated partition causes another, which must be followed.
+    pub(super) fn undo_reset(
+        &mut self,
+        partition: i32,
+        offset: i64,
+        timestamp: Option<i64>,
+    ) -> Option<i64> {
+        let record = (offset, timestamp?);
+        let known = self.partition_from(partition, offset);
+        let is_first = *known.first.get_or_insert(record) == record;
+        let is_reset = is_first && offset < known.next && known.start.is_none();
+        (is_reset && !std::mem::replace(&mut known.was_reset, true)).then_some(known.next)
+    }
+
+    /// Returns the position of a partition for which the brokers have confirmed no offset.
+    pub(super) fn never_committed(&self, partition: i32) -> Option<i64> {
+        let known = self.partitions.get(&partition)?;
+        (known.committed == NO_OFFSET).then_some(known.consumed)
     }
 
     /// Returns any starting position that the brokers have not confirmed.

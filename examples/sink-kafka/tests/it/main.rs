@@ -10,6 +10,7 @@ mod consuming;
 mod handlers;
 mod keeping;
 mod pipelining;
+mod positions;
 mod registration;
 mod rejections;
 mod sending;

@@ -11,7 +11,7 @@ use crate::consuming::{STEP_TIMEOUT, max, put};
 use crate::support::{Cluster, TOPIC};
 use crate::wait::until;
 
-fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
+pub(crate) fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
     options["brokers"] = json!([cluster.mock.bootstrap_servers()]);
     options["topic"] = TOPIC.into();
     options["group"] = "workers".into();
@@ -22,7 +22,7 @@ fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
         .unwrap()
 }
 
-async fn until_committed(cluster: &Cluster, offset: i64) {
+pub(crate) async fn until_committed(cluster: &Cluster, offset: i64) {
     let reader: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", cluster.mock.bootstrap_servers())
         .set("group.id", "workers")
