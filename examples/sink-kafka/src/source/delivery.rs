@@ -19,6 +19,9 @@ use crate::errors;
 /// The shortest delay before a record is redelivered from memory. It prevents a busy loop.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 
+/// The longest retry delay that a consumer with `until_empty` waits for by itself.
+const MAX_AWAITED_DELAY: Duration = Duration::from_secs(60);
+
 /// The delivery of one record, which is in flight until it is settled or dropped.
 #[derive(Debug)]
 pub(super) struct KafkaDelivery {
@@ -66,7 +69,7 @@ impl KafkaDelivery {
 
         let copied = match &shared.retries {
             None => return Err(no_retry_sink().into()),
-            Some(Retries::InPlace) => return self.retry_in_place(next),
+            Some(Retries::InPlace) => return self.retry_in_place(next, delay),
             Some(Retries::Sink(sink)) => {
                 shared
                     .copy_through(&**sink, record, next.clone(), deadline)
@@ -85,16 +88,17 @@ impl KafkaDelivery {
             Err(error) if error.code() == "NotRepeatable" => Err(error.into()),
             Err(error) => {
                 // If the partition is lost, its new owner redelivers the record.
-                let _ = self.retry_in_place(next);
+                let _ = self.retry_in_place(next, delay);
                 Err(error.into())
             }
         }
     }
 
     /// Buffers the record as if it were its own delayed copy.
-    fn retry_in_place(&self, next: Redelivery) -> Result<(), SettleError> {
+    fn retry_in_place(&self, next: Redelivery, delay: Duration) -> Result<(), SettleError> {
         let mut record = StoredRecord::clone(&self.record);
         record.redelivery = Some(next);
+        record.is_postponed = delay > MAX_AWAITED_DELAY;
         self.is_back.store(true, Ordering::Relaxed);
 
         let mut offsets = self.shared.context.offsets();

@@ -167,6 +167,10 @@ impl Offsets {
         self.is_held(place) && self.spent.insert(place)
     }
 
+    pub(super) fn has_postponed(&self) -> bool {
+        self.waiting.values().any(|(_, record)| record.is_postponed)
+    }
+
     pub(super) fn has_spent(&self) -> bool {
         !self.spent.is_empty()
     }

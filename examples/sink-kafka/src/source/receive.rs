@@ -7,8 +7,8 @@ use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dispatch_api::ErrorClass;
 use dispatch_api::consume::{Delivery, SourceError, Subscription};
-use dispatch_api::plugin::RateLimitedLog;
 use rdkafka::error::KafkaResult;
 use rdkafka::message::{BorrowedMessage, Message as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -171,27 +171,30 @@ impl Shared {
         }
     }
 
-    /// Reports a receive that is empty only because the buffer is full. That is an error only in a
-    /// batch run, which would otherwise end too early.
+    /// Fails an empty receive that would make a stalled consumer look healthy, or end a batch run
+    /// too early.
     fn check_empty(&self) -> Result<(), SourceError> {
-        static FULL: RateLimitedLog = RateLimitedLog::new();
-        let waiting = {
-            let offsets = self.context.offsets();
-            let (waiting, _) = offsets.waiting(Instant::now());
-            if offsets.paused.is_empty() || waiting + MAX_PREFETCHED <= MAX_WAITING {
-                return Ok(());
-            }
-            waiting
-        };
-
-        let text = format!(
-            "receiving has stopped, because {waiting} records wait for a retry or a dead letter"
-        );
-        if self.is_batch_run.load(Ordering::Relaxed) {
+        let (offsets, now) = (self.context.offsets(), Instant::now());
+        let (waiting, _) = offsets.waiting(now);
+        if !offsets.paused.is_empty() && waiting + MAX_PREFETCHED > MAX_WAITING {
+            let text = format!(
+                "receiving has stopped, because {waiting} records wait for a retry or a dead letter"
+            );
             return Err(SourceError::transient("MessagesWithheld", text));
         }
-        if let Some(count) = FULL.due() {
-            tracing::warn!(source = self.settings.name, count, "{text}");
+
+        // The next run would count from the first attempt again, and never reach the dead letter.
+        if self.is_batch_run.load(Ordering::Relaxed)
+            && self.dead_letter.is_some()
+            && offsets.has_postponed()
+            && let Some(due) = offsets.next_due()
+        {
+            return Err(SourceError::new(
+                ErrorClass::RetryAfter(due.saturating_duration_since(now)),
+                "MessagesWithheld",
+                "a record waits in memory for its retry, and ending the run would forget its \
+                 attempts: wait, or keep retry delays within a minute",
+            ));
         }
         Ok(())
     }

@@ -24,6 +24,8 @@ pub(super) struct StoredRecord {
     sent_at: Option<SystemTime>,
     /// The parsed redelivery header, which marks the record as a retry copy.
     pub(super) redelivery: Option<Redelivery>,
+    /// Whether the record is retried in place, after a delay that a batch run would not wait for.
+    pub(super) is_postponed: bool,
 }
 
 impl StoredRecord {
@@ -56,6 +58,7 @@ impl StoredRecord {
             sent_at: sent_at
                 .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
             redelivery,
+            is_postponed: false,
         }
     }
 

@@ -1,5 +1,8 @@
 //! Tests the requests that a source repeats in the background after the brokers reject them.
 
+use std::time::Duration;
+
+use dispatch_api::ErrorClass;
 use dispatch_api::consume::{BuiltSource, SourceRegistry};
 use dispatch_api::plugin::HostServices;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -7,7 +10,7 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
-use crate::consuming::{STEP_TIMEOUT, max, put};
+use crate::consuming::{STEP_TIMEOUT, assert_nothing_arrives, max, next, put};
 use crate::support::{Cluster, TOPIC};
 use crate::wait::until;
 
@@ -87,4 +90,35 @@ async fn a_buffer_full_of_rejected_dead_letters_is_reported_until_they_are_store
         subscription.receive(max(10)).await.unwrap().len() == 1
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_batch_run_does_not_end_while_a_long_retry_exists_only_in_memory() {
+    let cluster = Cluster::start(1);
+    cluster.mock.create_topic("dead", 1, 1).unwrap();
+    put(&cluster, &[(&b"k"[..], &b"bad"[..]); 2], &[]);
+    let invalid = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::Produce, &[invalid; 100]);
+
+    let options = json!({"max_attempts": 2, "dead_letter": "dead"});
+    let subscription = source(&cluster, options).open().await.unwrap();
+    subscription.limit_wait(STEP_TIMEOUT);
+    let (short, long) = (next(&*subscription).await, next(&*subscription).await);
+
+    // A consumer waits for this delay by itself.
+    short
+        .retry_after(Duration::from_secs(60))
+        .await
+        .unwrap_err();
+    assert_nothing_arrives(&*subscription).await;
+
+    long.retry_after(Duration::from_secs(61)).await.unwrap_err();
+    // The error must continue when less than a minute remains.
+    for _ in 0..5 {
+        let error = subscription.receive(max(1)).await.unwrap_err();
+        assert_eq!(error.code(), "MessagesWithheld");
+        assert!(matches!(error.class(), ErrorClass::RetryAfter(_)));
+    }
 }
