@@ -89,7 +89,9 @@
 //! With `start = "latest"`, a partition without a committed offset starts where it ended when the
 //! source opened. That position is committed when the partition is assigned, and a restart then
 //! skips nothing. A partition or topic that is created while the source runs starts at its beginning,
-//! but one that was created before it opened starts at its end.
+//! but one that was created before it opened starts at its end, because the group's offsets do not show
+//! whether it is new or was never read. To avoid that, change to `earliest` once every partition has
+//! an offset.
 //!
 //! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
 //! any Tokio runtime.
@@ -145,7 +147,8 @@
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
-//! | `MessagesWithheld` | transient | With `until_empty`, too many records are waiting to receive more. |
+//! | `MessagesWithheld` | transient | Too many records are waiting to receive more. |
+//! | `MessagesWithheld` | retry after | With `until_empty` and `max_attempts`, a record waits in place for over a minute. A `Consumer` continues until it is handled or dead-lettered. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
 //! | `PollExceeded` | transient | The consumer stalled, and is rejoining the group. |
