@@ -1,6 +1,7 @@
 //! Keeps the sends of all tenants within the limits of one sink.
 
 use std::future::poll_fn;
+use std::hash::{Hash, Hasher};
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -45,11 +46,18 @@ const MAX_OVERRUN: Duration = Duration::from_millis(100);
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Group(Option<Arc<GroupId>>);
 
-#[derive(PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq)]
 struct GroupId {
     /// Distinguishes the equal keys of different queues.
     scope: Option<Fingerprint>,
     key: Option<String>,
+}
+
+/// A tenant has few scopes, and a send looks up its group many times, so only the key is hashed.
+impl Hash for GroupId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key.hash(state);
+    }
 }
 
 impl Group {

@@ -195,6 +195,8 @@ impl TopicClient {
         client
             .set("client.id", "sink-kafka")
             .set("queued.max.messages.kbytes", "16384")
+            // By default, a full queue stops fetching for a second, in which a consumer can empty it.
+            .set("fetch.queue.backoff.ms", "50")
             .set("partition.assignment.strategy", "cooperative-sticky");
         // The topic existed when the source opened, so report it as deleted without waiting the
         // default 30 s for metadata to propagate.

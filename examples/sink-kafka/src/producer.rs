@@ -315,7 +315,8 @@ impl Record {
         headers: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
     ) -> Self {
         let mut size = key.iter().chain(&payload).map(Bytes::len).sum();
-        let mut all = OwnedHeaders::new();
+        let headers = headers.into_iter();
+        let mut all = OwnedHeaders::new_with_capacity(headers.size_hint().0);
         for (key, value) in headers {
             size += key.len() + value.map_or(0, <[u8]>::len);
             all = all.insert(Header { key, value });

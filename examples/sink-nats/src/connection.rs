@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_nats::client::{PublishError, PublishErrorKind};
 use async_nats::connection::State;
 use async_nats::{
-    AuthError, Client, ConnectOptions, Event, Message, ServerAddr, ServerError, StatusCode,
+    AuthError, Client, ConnectOptions, Event, Message, ServerAddr, ServerError, StatusCode, Subject,
 };
 use dispatch_api::SinkError;
 use dispatch_api::plugin::RateLimitedLog;
@@ -338,7 +338,7 @@ impl Connection {
     }
 
     /// Appends a message to the client's queue, which is written to the socket in order.
-    async fn publish(&self, message: &Outgoing, reply: String) -> Result<(), PublishError> {
+    async fn publish(&self, message: &Outgoing, reply: Subject) -> Result<(), PublishError> {
         let (subject, payload) = (message.subject.clone(), message.payload.clone());
         // The client sends an empty map as a message without headers.
         self.client

@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_nats::{Client, StatusCode, SubscribeError, Subscriber};
+use async_nats::{Client, StatusCode, Subject, SubscribeError, Subscriber};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+/// The length of the largest request id.
+const MAX_DIGITS: usize = 20;
 
 /// The reply subscription of one connection.
 pub(crate) struct Inbox {
@@ -82,12 +85,10 @@ impl Inbox {
         })
     }
 
-    pub(crate) fn subject_of(&self, reply: &Reply<'_>) -> String {
-        // With an exact capacity, the client takes the string without another allocation.
-        let digits = reply.id.ilog10() as usize + 1;
-        let mut subject = String::with_capacity(self.prefix.len() + 1 + digits);
+    pub(crate) fn subject_of(&self, reply: &Reply<'_>) -> Subject {
+        let mut subject = String::with_capacity(self.prefix.len() + ".".len() + MAX_DIGITS);
         let _ = write!(subject, "{}.{}", self.prefix, reply.id);
-        subject
+        subject.into()
     }
 }
 

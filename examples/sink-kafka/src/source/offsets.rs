@@ -214,7 +214,7 @@ impl Offsets {
 
     /// Returns the partitions and offsets to commit after this record is done.
     ///
-    /// The list is empty if an earlier commit already covered the record's partition. Otherwise it
+    /// The list is empty if an earlier commit already covered the record. Otherwise it
     /// includes every partition with uncommitted progress. Returns `None` if the partition was
     /// revoked, because another member may have committed a later offset.
     pub(super) fn uncommitted(&self, place: Place) -> Option<Vec<(i32, i64)>> {
@@ -222,9 +222,14 @@ impl Offsets {
         if own.assignment != place.assignment {
             return None;
         }
-        let all = self.partitions.iter().filter(|(_, partition)| {
-            own.committed < own.consumed && partition.committed < partition.consumed
-        });
+        if own.committed > place.offset || own.committed >= own.consumed {
+            return Some(Vec::new());
+        }
+
+        let all = self
+            .partitions
+            .iter()
+            .filter(|(_, it)| it.committed < it.consumed);
         Some(all.map(|(number, one)| (*number, one.consumed)).collect())
     }
 
@@ -352,6 +357,10 @@ mod tests {
             assert_eq!(offsets.done(place), has_advanced, "{place:?}");
             assert_eq!(offsets.uncommitted(place), Some(expected));
         }
+        // The progress of later records is left to their own settlements.
+        offsets.committed(&[(0, 5)]);
+        assert_eq!(offsets.uncommitted(first), Some(vec![]));
+        assert_eq!(offsets.uncommitted(second), Some(vec![(0, 10), (1, 8)]));
         // A late settlement is covered by the earlier commit, and does not move the offset back.
         offsets.committed(&[(0, 10)]);
         assert_eq!(offsets.uncommitted(first), Some(vec![]));
