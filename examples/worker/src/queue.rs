@@ -116,7 +116,9 @@ pub(crate) async fn consume(
 
 #[cfg(test)]
 mod tests {
+    use dispatch_api::ErrorClass;
     use dispatch_api::consume::SourceRegistry;
+    use dispatch_api::consume::{Observer as _, SourceError};
     use dispatch_api::plugin::HostServices;
     use tokio::time::Instant;
 
@@ -124,20 +126,43 @@ mod tests {
     use crate::config::Config;
     use crate::health::Health;
 
+    fn source_at(address: &str) -> SourceConfig {
+        let text = "source = { kind = \"sqs\", queue = \"http://ADDRESS/000000000000/hooks\", \
+                    region = \"us-east-1\", access_key_id = \"t\", secret_access_key = \"t\" }\n\
+                    handler = { kind = \"print\" }";
+        let config = Config::parse(
+            &text.replace("ADDRESS", address),
+            &SourceRegistry::linked().unwrap(),
+            &HostServices::new().with_environment(|_| None),
+        );
+        config.unwrap().sources.remove(0)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_for_a_held_retry_does_not_count_as_an_outage() {
+        for (class, gives_up) in [
+            (ErrorClass::RetryAfter(BROKER_TIMEOUT), false),
+            (ErrorClass::Transient, true),
+        ] {
+            let output = Arc::new(Output::new(false, false, Shutdown::new(BROKER_TIMEOUT)));
+            let (source, health) = (source_at("127.0.0.1:1"), Health::default().add("hooks"));
+            let reporter = Reporter::new(output, &source, health, Stop::new(), BROKER_TIMEOUT);
+
+            let error = SourceError::new(class, "MessagesWithheld", "a record waits");
+            for in_a_row in 1..=3 {
+                reporter.receive_failed(&error, in_a_row, BROKER_TIMEOUT);
+                tokio::time::advance(BROKER_TIMEOUT).await;
+            }
+            assert_eq!(reporter.gave_up(), gives_up, "{class:?}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_away_is_waited_for_as_long_as_patience_lasts() {
         // The port is reserved, and nothing listens there.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let text = "source = { kind = \"sqs\", queue = \"http://ADDRESS/000000000000/hooks\", \
-                    region = \"us-east-1\", access_key_id = \"t\", secret_access_key = \"t\" }\n\
-                    handler = { kind = \"print\" }";
-        let config = Config::parse(
-            &text.replace("ADDRESS", &socket.local_addr().unwrap().to_string()),
-            &SourceRegistry::linked().unwrap(),
-            &HostServices::new().with_environment(|_| None),
-        );
-        let mut source = config.unwrap().sources.remove(0);
+        let mut source = source_at(&socket.local_addr().unwrap().to_string());
         source.settings.until_empty = true;
         let shutdown = Shutdown::new(BROKER_TIMEOUT);
         let shared = Shared {

@@ -304,7 +304,10 @@ impl Observer for Reporter {
 
         let since = self.failing_since.lock();
         let mut since = since.unwrap_or_else(PoisonError::into_inner);
-        if in_a_row == 1 {
+        // The source is waiting for a retry that it holds, so the broker has not failed.
+        let awaits_retry = error.code() == "MessagesWithheld"
+            && matches!(error.class(), ErrorClass::RetryAfter(_));
+        if in_a_row == 1 || awaits_retry {
             *since = Instant::now();
         }
         if since.elapsed() >= self.patience && !self.gave_up.swap(true, Ordering::Relaxed) {
