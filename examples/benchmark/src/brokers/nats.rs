@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::job::{Job, Producer, body};
@@ -85,6 +85,9 @@ pub(super) async fn consume(job: &Arc<Job>, prefetches: bool) -> Result<(), Fail
     let pull = format!("$JS.API.CONSUMER.MSG.NEXT.{name}.{name}");
     let inbox = client.new_inbox();
     let mut messages = client.subscribe(inbox.clone()).await?;
+    // As in a `Consumer`, a handler is free again while its acknowledgement is in flight.
+    let slots = Arc::new(Semaphore::new(workload.tasks));
+    let freed = Arc::new(Notify::new());
     let mut handlers = JoinSet::<Result<(), Failure>>::new();
     let (mut requested, mut remaining) = (0, workload.messages);
     while remaining > 0 {
@@ -92,7 +95,7 @@ pub(super) async fn consume(job: &Arc<Job>, prefetches: bool) -> Result<(), Fail
             handled??;
         }
         let batch = match prefetches {
-            false => workload.tasks - handlers.len() - requested,
+            false => slots.available_permits() - requested,
             true if requested <= PREFETCH / 2 => PREFETCH - requested,
             true => 0,
         };
@@ -103,21 +106,33 @@ pub(super) async fn consume(job: &Arc<Job>, prefetches: bool) -> Result<(), Fail
             requested += batch;
         }
         tokio::select! {
-            message = messages.next(), if handlers.len() < workload.tasks => {
+            message = messages.next(), if slots.available_permits() > 0 => {
                 let message = message.ok_or("the subscription ended")?;
-                handlers.spawn(handle(Arc::clone(job), client.clone(), message));
+                let (slot, freed) = (Arc::clone(&slots).try_acquire_owned()?, Arc::clone(&freed));
+                let release = move || {
+                    drop(slot);
+                    freed.notify_one();
+                };
+                handlers.spawn(handle(Arc::clone(job), client.clone(), message, release));
                 requested -= 1;
                 remaining -= 1;
             }
+            () = freed.notified() => {}
             Some(handled) = handlers.join_next() => handled??,
         }
     }
     handlers.join_all().await.into_iter().collect()
 }
 
-async fn handle(job: Arc<Job>, client: Client, message: Message) -> Result<(), Failure> {
+async fn handle(
+    job: Arc<Job>,
+    client: Client,
+    message: Message,
+    release: impl FnOnce(),
+) -> Result<(), Failure> {
     let reply = message.reply.ok_or("the server rejected a pull")?;
     job.handle(&message.payload).await;
+    release();
     client.request(reply, "+ACK".into()).await?;
     Ok(())
 }
