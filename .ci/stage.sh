@@ -7,9 +7,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/ci.sh
 
-# Nobody edits the checkout there, and the cache makes the first build slower.
-[ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
-
 # The scripts use these programs instead of building their own.
 export PROGRAMS TEST_PROGRAMS
 PROGRAMS=$(target_dir)/programs/debug
@@ -55,8 +52,10 @@ stage_clippy() {
 
     # Workspaces of their own, checked in this one's target directory, which has most of their dependencies.
     step "the benchmark, without its heavy peers"
+    local brokers=nats
+    [ "${TEST_SIZE:-}" != full ] || brokers=kafka
     cargo clippy --manifest-path examples/benchmark/Cargo.toml --target-dir "$(target_dir)" \
-        --no-default-features --all-targets --locked -- -D warnings
+        --no-default-features --features "$brokers" --all-targets --locked -- -D warnings
 
     step "the program that lists the API"
     cargo clippy --manifest-path scripts/api/Cargo.toml --target-dir "$(target_dir)" --locked -- -D warnings
