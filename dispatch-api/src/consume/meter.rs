@@ -90,7 +90,7 @@ impl SourceMeter {
 
 fn add(key: &Key, count: u64) {
     catch_recorder_panic(|| {
-        with_recorder(|it| it.register_counter(key, &METADATA)).increment(count)
+        with_recorder(|it| it.register_counter(key, &METADATA)).increment(count);
     });
 }
 

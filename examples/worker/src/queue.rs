@@ -117,8 +117,7 @@ pub(crate) async fn consume(
 #[cfg(test)]
 mod tests {
     use dispatch_api::ErrorClass;
-    use dispatch_api::consume::SourceRegistry;
-    use dispatch_api::consume::{Observer as _, SourceError};
+    use dispatch_api::consume::{Observer as _, SourceError, SourceRegistry};
     use dispatch_api::plugin::HostServices;
     use tokio::time::Instant;
 

@@ -292,8 +292,9 @@ impl DeliveryContext {
         self
     }
 
-    /// Returns the format in which the message is published. A sink can use it to choose
-    /// [`Message::for_raw_delivery`](super::Message::for_raw_delivery), which computes no digest.
+    /// Returns the format of the sink during
+    /// [`Publish::encode_delivery`](crate::plugin::Publish::encode_delivery), which can then choose
+    /// [`Message::for_raw_delivery`](super::Message::for_raw_delivery) to skip the digest.
     #[must_use]
     pub fn format(&self) -> Format {
         self.format

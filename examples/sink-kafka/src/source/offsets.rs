@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::consume::{Lease, LeaseExtender};
 use tokio::time::Instant;
@@ -10,6 +11,9 @@ use super::record::StoredRecord;
 
 /// The committed offset of a partition whose starting position has not been committed.
 const NO_OFFSET: i64 = -1;
+
+/// The time within which the second lookup of a partition's beginning takes effect.
+const MAX_RESET_DELAY: Duration = Duration::from_secs(30);
 
 /// Identifies a record within one assignment of its partition to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,10 +40,15 @@ struct Partition {
     blocked_until: Option<Instant>,
     /// Records before this offset are skipped. It is cleared when the first record is taken.
     start: Option<i64>,
-    /// The offset and timestamp of the first record that the client returned.
-    first: Option<(i64, i64)>,
-    /// Whether the client has returned to that record before.
-    was_reset: bool,
+    first: Option<FirstRecord>,
+}
+
+/// The first record that the client returned from a partition.
+struct FirstRecord {
+    offset: i64,
+    timestamp: i64,
+    /// Until this time, a return to the record is undone.
+    undo_until: Instant,
 }
 
 /// The state of all records that one subscription has taken from the client.
@@ -105,7 +114,6 @@ impl Offsets {
                 blocked_until: None,
                 start: None,
                 first: None,
-                was_reset: false,
             }
         })
     }
@@ -127,19 +135,25 @@ impl Offsets {
     /// to its first record.
     ///
     /// If a rebalance interrupts librdkafka's lookup of a partition's beginning, it looks it up
-    /// twice, and applies the second result even after records were consumed. Only one reset is
-    /// undone, because a truncated partition causes another, which must be followed.
+    /// twice, and applies the second result even after records were consumed. A truncated partition
+    /// looks the same, so only one reset is undone, and only just after the first record.
     pub(super) fn undo_reset(
         &mut self,
         partition: i32,
         offset: i64,
         timestamp: Option<i64>,
     ) -> Option<i64> {
-        let record = (offset, timestamp?);
+        let (timestamp, now) = (timestamp?, Instant::now());
         let known = self.partition_from(partition, offset);
-        let is_first = *known.first.get_or_insert(record) == record;
+        let first = known.first.get_or_insert(FirstRecord {
+            offset,
+            timestamp,
+            undo_until: now + MAX_RESET_DELAY,
+        });
+
+        let is_first = (first.offset, first.timestamp) == (offset, timestamp);
         let is_reset = is_first && offset < known.next && known.start.is_none();
-        (is_reset && !std::mem::replace(&mut known.was_reset, true)).then_some(known.next)
+        (is_reset && now < std::mem::replace(&mut first.undo_until, now)).then_some(known.next)
     }
 
     /// Returns the position of a partition for which the brokers have confirmed no offset.
@@ -335,7 +349,6 @@ impl Offsets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn taken<const N: usize>(offsets: &mut Offsets, partition: i32, these: [i64; N]) -> [Place; N] {
         these.map(|offset| offsets.take(partition, offset).unwrap())
@@ -413,6 +426,18 @@ mod tests {
         assert_eq!(offsets.done(third), Some(false));
         offsets.delay(other, later, record);
         assert!(!offsets.is_blocked(other, now));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_return_to_the_first_record_is_followed_as_a_truncation() {
+        for (delay, expected) in [(Duration::ZERO, Some(2)), (MAX_RESET_DELAY, None)] {
+            let mut offsets = Offsets::default();
+            assert_eq!(offsets.undo_reset(0, 0, Some(7)), None);
+            taken(&mut offsets, 0, [0, 1]);
+
+            tokio::time::advance(delay).await;
+            assert_eq!(offsets.undo_reset(0, 0, Some(7)), expected);
+        }
     }
 
     #[test]

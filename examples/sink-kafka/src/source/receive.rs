@@ -73,6 +73,10 @@ impl Subscription for KafkaSubscription {
         self.0
             .has_failed
             .store(received.is_err(), Ordering::Relaxed);
+        if received.as_ref().is_ok_and(Vec::is_empty) {
+            received = self.0.check_empty().and(received);
+        }
+
         match &received {
             Ok(deliveries) => self.0.context.meter.received(deliveries.len(), ""),
             Err(error) => self.0.context.meter.receive_failed(error.code()),
@@ -162,7 +166,7 @@ impl Shared {
         loop {
             wait = match self.thread.run(Arc::clone(self).fetch(max, wait)).await? {
                 Fetched::Due(wait) => wait,
-                Fetched::Nothing => return self.check_empty().map(|()| Vec::new()),
+                Fetched::Nothing => return Ok(Vec::new()),
             };
             let deliveries = self.take_due(max);
             if !deliveries.is_empty() || Instant::now() >= wait.until {
@@ -187,10 +191,9 @@ impl Shared {
         if self.is_batch_run.load(Ordering::Relaxed)
             && self.dead_letter.is_some()
             && offsets.has_postponed()
-            && let Some(due) = offsets.next_due()
         {
             return Err(SourceError::new(
-                ErrorClass::RetryAfter(due.saturating_duration_since(now)),
+                ErrorClass::RetryAfter(Duration::ZERO),
                 "MessagesWithheld",
                 "a record waits in memory for its retry, and ending the run would forget its \
                  attempts: wait, or keep retry delays within a minute",
