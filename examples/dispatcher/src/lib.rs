@@ -85,6 +85,6 @@ pub use crate::store::Store;
 struct LibraryGuide;
 
 /// Compiles the examples on the repository's front page.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "nats"))]
 #[doc = include_str!("../../../README.md")]
 struct FrontPage;

@@ -294,7 +294,8 @@ impl Connection {
                         break;
                     }
                     self.is_closed.store(true, Ordering::Release);
-                    let text = "the connection closed during the receive";
+                    let text = "the connection closed during the receive: if this recurs after \
+                                every ack wait, delete any message whose headers are not UTF-8";
                     return Err(unknown("ConnectionLost", text).into());
                 };
 
