@@ -225,7 +225,8 @@ impl Attempt {
 
         let following_route = async {
             if !self.is_directed {
-                self.routes.until_off_route(&self.sink, envelope).await;
+                let (sink, serial) = (&self.sink.named, self.sink.serial);
+                self.routes.until_off_route(sink, serial, envelope).await;
                 departure.leave_route(self.sink.health());
             }
             pending().await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::history::find;
-use super::{NamedSink, RouteSnapshot, SinkGuard, TenantRoutes};
+use super::{NamedSink, RouteSnapshot, TenantRoutes};
 use crate::contract::envelope::Envelope;
 
 impl TenantRoutes {
@@ -13,13 +13,12 @@ impl TenantRoutes {
     }
 
     /// Waits until the sink is no longer on the hook's route. Draining the routes does not end the
-    /// wait, because the hook then has no other sink. Cancel safe.
-    pub(crate) async fn until_off_route(&self, sink: &SinkGuard, hook: &Envelope) {
+    /// wait, because the hook then has no other sink. `serial` is that of the routes that selected
+    /// the sink. Cancel safe.
+    pub(crate) async fn until_off_route(&self, sink: &NamedSink, serial: u64, hook: &Envelope) {
         let has_left = || {
             let table = self.table.load();
-            table.serial != sink.serial
-                && !table.is_drained
-                && !table.is_on_route(&sink.named, hook)
+            table.serial != serial && !table.is_drained && !table.is_on_route(sink, hook)
         };
 
         loop {

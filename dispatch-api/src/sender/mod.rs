@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use self::capacity::SinkCapacity;
 pub use self::outgoing::Outgoing;
@@ -298,9 +298,9 @@ impl Shared {
 
             let attempted = selected.attempt(turn, sending).await;
             selected.release();
-            let error = match attempted {
+            let (error, failed) = match attempted {
                 Attempted::Stored(receipt) => return Ok(receipt),
-                Attempted::Failed(error) => error,
+                Attempted::Failed(error, failed) => (error, failed),
                 Attempted::Recalled => {
                     membership.end_attempt();
                     continue;
@@ -322,7 +322,8 @@ impl Shared {
             last_error = Some(error);
             membership.end_attempt();
             sending.report_no_sink();
-            sleep_until(retry_at).await;
+            // Boxed, to keep the futures of waiting sends small.
+            Box::pin(self.target.back_off(failed, &sending.envelope, retry_at)).await;
             sending.ctx.count_attempt();
         }
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::{Either, join_all, select};
 use smallvec::{SmallVec, smallvec};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::capacity::{Group, SinkCapacity};
 use super::tenant::{Destination, Destinations, Turn};
@@ -20,7 +21,7 @@ use crate::contract::message::context::DeliveryContext;
 use crate::contract::panics::deliver_contained;
 use crate::contract::receipt::Receipt;
 use crate::plugin::Pool;
-use crate::routes::{Attempt, DeliverError, SinkGuard, TenantRoutes};
+use crate::routes::{Attempt, DeliverError, NamedSink, SinkGuard, TenantRoutes};
 use crate::support::watchdog::contention;
 
 pub(super) enum Target {
@@ -76,10 +77,18 @@ struct Routed<'a> {
 
 pub(super) enum Attempted {
     Stored(Receipt),
-    Failed(SinkError),
+    Failed(SinkError, FailedSinks),
     /// The message must wait for an earlier one of its group, or its route has changed. This does
     /// not count as an attempt.
     Recalled,
+}
+
+/// The routed sinks at which an attempt has failed. A swap does not wait for this value.
+#[derive(Default)]
+pub(super) struct FailedSinks {
+    sinks: Vec<NamedSink>,
+    /// The version of the routes that selected them.
+    serial: u64,
 }
 
 impl Target {
@@ -112,6 +121,21 @@ impl Target {
         match CodeKind::of(error.code()) {
             CodeKind::Closed => matches!(self, Self::Routes { .. }),
             _ => !lasts(error),
+        }
+    }
+
+    /// Waits until `retry_at`, or until swaps have removed all the sinks that caused the backoff.
+    pub(super) async fn back_off(&self, failed: FailedSinks, hook: &Envelope, retry_at: Instant) {
+        match self {
+            Self::Routes { routes, .. } if !failed.sinks.is_empty() => {
+                let rerouted = async {
+                    for sink in &failed.sinks {
+                        routes.until_off_route(sink, failed.serial, hook).await;
+                    }
+                };
+                let _ = timeout_at(retry_at, rerouted).await;
+            }
+            _ => sleep_until(retry_at).await,
         }
     }
 
@@ -160,7 +184,7 @@ impl Selected<'_> {
         {
             Ok(receipt) => Attempted::Stored(receipt),
             Err(error) if is_recall(&error, departure) => Attempted::Recalled,
-            Err(error) => Attempted::Failed(error),
+            Err(error) => Attempted::Failed(error, FailedSinks::default()),
         }
     }
 }
@@ -221,11 +245,11 @@ async fn attempt_routed(
         let turn = Arc::clone(&turn);
         deliveries.push(async move {
             let Some(result) = routed.deliver(sink, &to.capacity, &ctx, turn, &time).await else {
-                return ((sink.name(), Err(recalled())), false);
+                return ((sink.name(), Err(recalled())), None);
             };
             let departure = ctx.departure.as_ref();
             let has_failed = result.as_ref().is_err_and(|it| !is_recall(it, departure));
-            ((sink.name(), result), has_failed)
+            ((sink.name(), result), has_failed.then_some(sink))
         });
     }
     drop(turn);
@@ -237,8 +261,14 @@ async fn attempt_routed(
         }
         Err(failed) => as_one_error(sending.route_results.insert(failed), &sending.envelope),
     };
-    if failures.contains(&true) || !error.class().is_retryable() {
-        return Attempted::Failed(error);
+
+    let mut failed = FailedSinks::default();
+    for sink in failures.into_iter().flatten() {
+        failed.sinks.push(sink.named.clone());
+        failed.serial = sink.serial;
+    }
+    if !failed.sinks.is_empty() || !error.class().is_retryable() {
+        return Attempted::Failed(error, failed);
     }
     sending.may_be_stored |= error.outcome() == Outcome::Unknown;
     Attempted::Recalled
@@ -265,7 +295,7 @@ impl Routed<'_> {
             self.routes.succession.deliver(sink, hook, ctx)
         };
 
-        let off_route = pin!(self.routes.until_off_route(sink, hook));
+        let off_route = pin!(self.routes.until_off_route(&sink.named, sink.serial, hook));
         let attempt = pin!(capacity.attempt(hold_turn, time, departure, deliver));
         let result = match select(off_route, attempt).await {
             Either::Right((result, _)) => result,

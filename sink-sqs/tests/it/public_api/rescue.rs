@@ -21,7 +21,7 @@ use crate::clock::runtime_that_skips_idle_time;
 const MOVED: &str = "acme";
 const MESSAGES: usize = 400;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// No backoff is longer after the outages of this test.
+/// The longest ordinary backoff. A swap must end the longer ones of a throttled queue.
 const BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +94,18 @@ fn a_swap_rescues_the_messages_that_wait_at_a_silent_queue() {
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn a_swap_ends_the_backoffs_that_a_throttled_queue_has_caused() {
+    let rescue = Rescue {
+        engine: Engine::Sender,
+        queue: Queue::Standard,
+        trouble: Trouble::Throttled,
+        swap_after: Duration::from_secs(15),
+        others: 0,
+    };
+    assert_eq!(rescue.run(1), Ok(()));
 }
 
 impl Rescue {
