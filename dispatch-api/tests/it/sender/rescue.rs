@@ -202,6 +202,6 @@ async fn a_swap_after_a_failure_does_not_wait_for_the_next_one() {
     routes.swap_tenant("acme", sinks, Instant::now()).await;
     sleep(ROUND_TRIP / 4).await;
 
-    // Ten sends are in their backoff, and ten in the second request.
-    assert_eq!(new.log().stored.len(), 30);
+    // Only the ten sends of the second request remain, because the swap has ended the backoffs.
+    assert_eq!(new.log().stored.len(), 40);
 }
