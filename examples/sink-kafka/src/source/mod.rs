@@ -23,7 +23,7 @@ use dispatch_api::consume::{
     SubscriptionPlan,
 };
 use dispatch_api::plugin::RuntimeThread;
-use dispatch_api::plugin::{HostServices, Problems, read_options};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, read_options};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
 use serde_json::Value;
@@ -110,6 +110,7 @@ struct Shared {
     is_batch_run: AtomicBool,
     /// Whether the last receive failed.
     has_failed: AtomicBool,
+    full_buffer_log: RateLimitedLog,
     /// Held while a commit is in flight.
     committing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -244,6 +245,7 @@ impl Source for KafkaSource {
             wait: Mutex::new(self.settings.wait),
             is_batch_run: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
+            full_buffer_log: RateLimitedLog::new(),
             committing: Arc::default(),
         });
 

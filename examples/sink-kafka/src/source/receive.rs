@@ -175,23 +175,26 @@ impl Shared {
         }
     }
 
-    /// Fails an empty receive that would make a stalled consumer look healthy, or end a batch run
-    /// too early.
+    /// Warns if a receive was empty because the buffer is full. Fails a receive that would end a
+    /// batch run too early.
     fn check_empty(&self) -> Result<(), SourceError> {
+        let is_batch_run = self.is_batch_run.load(Ordering::Relaxed);
         let (offsets, now) = (self.context.offsets(), Instant::now());
         let (waiting, _) = offsets.waiting(now);
         if !offsets.paused.is_empty() && waiting + MAX_PREFETCHED > MAX_WAITING {
             let text = format!(
                 "receiving has stopped, because {waiting} records wait for a retry or a dead letter"
             );
-            return Err(SourceError::transient("MessagesWithheld", text));
+            if is_batch_run {
+                return Err(SourceError::transient("MessagesWithheld", text));
+            }
+            if self.full_buffer_log.due().is_some() {
+                tracing::warn!(source = self.settings.name, "{text}");
+            }
         }
 
         // The next run would count from the first attempt again, and never reach the dead letter.
-        if self.is_batch_run.load(Ordering::Relaxed)
-            && self.dead_letter.is_some()
-            && offsets.has_postponed()
-        {
+        if is_batch_run && self.dead_letter.is_some() && offsets.has_postponed() {
             return Err(SourceError::new(
                 ErrorClass::RetryAfter(Duration::ZERO),
                 "MessagesWithheld",

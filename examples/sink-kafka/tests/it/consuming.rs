@@ -89,10 +89,10 @@ pub(crate) fn max(count: usize) -> NonZeroUsize {
 }
 
 /// Receives once. `NotJoined` counts as an empty result, because joining the group can be slow on a
-/// busy machine. So does `MessagesWithheld`, which ends when a delayed record is due.
+/// busy machine.
 async fn receive(subscription: &dyn Subscription, count: usize) -> Vec<Box<dyn Delivery>> {
     match subscription.receive(max(count)).await {
-        Err(error) if matches!(error.code(), "NotJoined" | "MessagesWithheld") => Vec::new(),
+        Err(error) if error.code() == "NotJoined" => Vec::new(),
         received => received.unwrap(),
     }
 }
