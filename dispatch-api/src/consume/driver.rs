@@ -198,7 +198,8 @@ impl<H: Handler> Driver<H> {
     }
 
     fn report_health(&mut self) {
-        let health = match self.deliveries.health(self.outage.is_consuming()) {
+        let is_consuming = self.outage.is_consuming() && !self.subscription.is_stalled();
+        let health = match self.deliveries.health(is_consuming) {
             ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged
                 if self.subscription.has_pending_dead_letters() =>
             {

@@ -12,8 +12,8 @@ const MAX_UNACKNOWLEDGED: u64 = 20;
 pub enum ConsumerHealth {
     /// No problem is known.
     Ok,
-    /// The source is not open, its receives fail, or the consumer has ended. Every consumer starts
-    /// in this state.
+    /// The source is not open, has stalled or fails its receives, or the consumer has ended. Every
+    /// consumer starts in this state.
     NotConsuming,
     /// The [circuit breaker](super::Consumer#circuit-breaker) is open.
     BreakerOpen,

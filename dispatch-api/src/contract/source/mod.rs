@@ -166,6 +166,12 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether the source has stopped fetching new messages, although its receives succeed. A consumer
+    /// is then not healthy. This method must return immediately. Default: false.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Announces that no more receives will start. The default does nothing.
     ///
     /// From then on, the source does not [defer](Delivery::ack_deferred) acks. If receives count as

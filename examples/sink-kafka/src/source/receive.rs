@@ -40,6 +40,9 @@ const MIN_LOCK_WAIT: Duration = Duration::from_millis(100);
 /// a Tokio `Instant` can overflow.
 const MAX_DELAY: Duration = Duration::from_secs(86_400);
 
+const STALLED: &str =
+    "receiving has stopped, because too many records wait for a retry or a dead letter";
+
 /// The deadlines of a receive that is waiting for its first record.
 #[derive(Clone, Copy)]
 struct Wait {
@@ -76,6 +79,9 @@ impl Subscription for KafkaSubscription {
         if received.as_ref().is_ok_and(Vec::is_empty) {
             received = self.0.check_empty().and(received);
         }
+        if self.0.is_stalled() && self.0.full_buffer_log.due().is_some() {
+            tracing::warn!(source = self.0.settings.name, "{STALLED}");
+        }
 
         match &received {
             Ok(deliveries) => self.0.context.meter.received(deliveries.len(), ""),
@@ -98,6 +104,10 @@ impl Subscription for KafkaSubscription {
 
     fn has_pending_dead_letters(&self) -> bool {
         self.0.has_pending_dead_letters()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.0.is_stalled()
     }
 
     fn limit_wait(&self, limit: Duration) {
@@ -175,26 +185,27 @@ impl Shared {
         }
     }
 
-    /// Warns if a receive was empty because the buffer is full. Fails a receive that would end a
-    /// batch run too early.
+    /// Whether fetching is paused, and cannot resume even if all due records are received.
+    fn is_stalled(&self) -> bool {
+        let offsets = self.context.offsets();
+        if offsets.paused.is_empty() {
+            return false;
+        }
+        let (waiting, ready) = offsets.waiting(Instant::now());
+        waiting - ready + MAX_PREFETCHED > MAX_WAITING
+    }
+
+    /// Fails an empty receive that would end a batch run too early.
     fn check_empty(&self) -> Result<(), SourceError> {
-        let is_batch_run = self.is_batch_run.load(Ordering::Relaxed);
-        let (offsets, now) = (self.context.offsets(), Instant::now());
-        let (waiting, _) = offsets.waiting(now);
-        if !offsets.paused.is_empty() && waiting + MAX_PREFETCHED > MAX_WAITING {
-            let text = format!(
-                "receiving has stopped, because {waiting} records wait for a retry or a dead letter"
-            );
-            if is_batch_run {
-                return Err(SourceError::transient("MessagesWithheld", text));
-            }
-            if self.full_buffer_log.due().is_some() {
-                tracing::warn!(source = self.settings.name, "{text}");
-            }
+        if !self.is_batch_run.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.is_stalled() {
+            return Err(SourceError::transient("MessagesWithheld", STALLED));
         }
 
         // The next run would count from the first attempt again, and never reach the dead letter.
-        if is_batch_run && self.dead_letter.is_some() && offsets.has_postponed() {
+        if self.dead_letter.is_some() && self.context.offsets().has_postponed() {
             return Err(SourceError::new(
                 ErrorClass::RetryAfter(Duration::ZERO),
                 "MessagesWithheld",

@@ -1,9 +1,12 @@
 //! Tests that a group member retains its partitions, buffered records and errors between receives.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::Duration;
 
-use dispatch_api::consume::{Delivery, Source as _, SubscriptionPlan};
+use dispatch_api::consume::{
+    Consumer, ConsumerHealth, Delivery, Received, Settlement, Source as _, Stop, SubscriptionPlan,
+};
 use dispatch_api::plugin::HostServices;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use sink_kafka::{KafkaSource, SourceOptions};
@@ -60,6 +63,34 @@ async fn a_member_whose_buffer_is_full_of_delayed_copies_stays_in_the_group() {
         delivery.ack().await.unwrap();
     }
     assert_nothing_arrives(&*subscription).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_is_not_healthy_while_its_buffer_is_full_of_delayed_copies() {
+    let cluster = Cluster::start(1);
+    let mark = format!(
+        "count=2;not_before={}",
+        HostServices::new().unix_ms() + 3_600_000
+    );
+    put(
+        &cluster,
+        &[RECORD; 1_000],
+        &[("dispatch_redelivery", &mark)],
+    );
+
+    let consumer = Consumer::default();
+    let mut health = consumer.health();
+    let handler = |_: Received| ready(Settlement::Ack);
+    let consuming = consumer.run(open(&cluster, &[]).await, handler, Stop::new());
+    let changes = async {
+        for expected in [ConsumerHealth::Ok, ConsumerHealth::NotConsuming] {
+            health.wait_for(|it| *it == expected).await.unwrap();
+        }
+    };
+    tokio::select! {
+        report = consuming => panic!("{report:?}"),
+        changed = timeout(STEP_TIMEOUT, changes) => changed.unwrap(),
+    }
 }
 
 /// Stores 300 records with distinct keys, spread over all partitions, and returns their bodies.
