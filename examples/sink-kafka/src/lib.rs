@@ -178,6 +178,8 @@
 //!   records one by one, which can reorder them. To prevent this, lower the property `batch.size`
 //!   (default 250000). A batch with an invalid record or timestamp is resent in the same way. A resent
 //!   record has the time of sending.
+//! - A header whose name is not UTF-8 is omitted from the received message and its copies. The
+//!   client panics at such a name, which the source catches unless the program has `panic = "abort"`.
 //! - Brokers older than 0.11 may create a missing topic.
 //! - An unresponsive connection is closed after `socket.timeout.ms` (60 seconds). Until then, a
 //!   source receives nothing through it.

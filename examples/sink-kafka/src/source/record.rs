@@ -2,12 +2,15 @@
 
 use std::fmt;
 use std::num::NonZeroU32;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dispatch_api::consume::{Lease, Received};
 use dispatch_api::message::Redelivery;
-use rdkafka::message::{BorrowedMessage, Headers as _, Message as _, Timestamp};
+use rdkafka::message::{
+    BorrowedHeaders, BorrowedMessage, Header, Headers as _, Message as _, Timestamp,
+};
 
 use crate::producer::Record;
 
@@ -33,7 +36,7 @@ impl StoredRecord {
         let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());
         let mut redelivery = None;
         let mut headers = Vec::new();
-        for header in message.headers().into_iter().flat_map(|all| all.iter()) {
+        for header in message.headers().into_iter().flat_map(readable) {
             if header.key == Redelivery::ATTRIBUTE {
                 let text = std::str::from_utf8(header.value.unwrap_or_default()).ok();
                 redelivery = text.and_then(Redelivery::from_attribute);
@@ -103,6 +106,12 @@ impl StoredRecord {
         let redelivery = self.redelivery.as_ref();
         redelivery.map_or(NonZeroU32::MIN, |redelivery| redelivery.count)
     }
+}
+
+/// Omits the headers whose names are not UTF-8, at which the client's accessor panics.
+fn readable(headers: &BorrowedHeaders) -> impl Iterator<Item = Header<'_, &[u8]>> {
+    let read = |index| catch_unwind(AssertUnwindSafe(|| headers.try_get(index))).ok()?;
+    (0..headers.count()).filter_map(read)
 }
 
 impl fmt::Debug for StoredRecord {
