@@ -44,6 +44,8 @@ pub struct HostServices {
     claim_check: Option<Arc<dyn ClaimCheck>>,
     sink_concurrency: NonZeroUsize,
     adaptive_concurrency: bool,
+    is_concurrency_explicit: bool,
+    is_for_application: bool,
     clock: Arc<dyn Clock>,
     entropy: Arc<Mutex<fastrand::Rng>>,
     environment: Arc<Environment>,
@@ -68,6 +70,8 @@ pub(crate) struct ServicesId {
     parts: [usize; 7],
     sink_concurrency: NonZeroUsize,
     adaptive_concurrency: bool,
+    is_concurrency_explicit: bool,
+    is_for_application: bool,
 }
 
 impl Default for HostServices {
@@ -79,12 +83,17 @@ impl Default for HostServices {
 impl HostServices {
     /// Creates the default services: no claim check, 8 concurrent deliveries per sink, the system
     /// clock, unseeded random numbers and the process environment.
+    ///
+    /// These suit a host that delivers in the background. If callers wait for their sends, use
+    /// [`for_application`](Self::for_application).
     #[must_use]
     pub fn new() -> Self {
         Self {
             claim_check: None,
             sink_concurrency: DEFAULT_SINK_CONCURRENCY,
             adaptive_concurrency: false,
+            is_concurrency_explicit: false,
+            is_for_application: false,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(Mutex::new(fastrand::Rng::new())),
             environment: Arc::new(|name| std::env::var(name).ok()),
@@ -93,6 +102,23 @@ impl HostServices {
             restrictions: None,
             destination_labels: Arc::default(),
             extensions: Arc::default(),
+        }
+    }
+
+    /// Like [`new`](Self::new), for a host whose callers wait for their sends, as with a
+    /// [`Sender`](crate::Sender).
+    ///
+    /// Plugins may then choose defaults that keep that wait short. An idle SQS sink sends at once,
+    /// and a busy one adapts its number of requests to the queue. The NATS, Kafka and HTTP sinks
+    /// are not affected.
+    ///
+    /// The messages do not change. A sink's explicit options take precedence, as does
+    /// [`with_sink_concurrency`](Self::with_sink_concurrency).
+    #[must_use]
+    pub fn for_application() -> Self {
+        Self {
+            is_for_application: true,
+            ..Self::new()
         }
     }
 
@@ -111,6 +137,7 @@ impl HostServices {
     #[must_use]
     pub fn with_sink_concurrency(mut self, concurrency: NonZeroUsize) -> Self {
         self.sink_concurrency = concurrency;
+        self.is_concurrency_explicit = true;
         self
     }
 
@@ -118,6 +145,7 @@ impl HostServices {
     #[must_use]
     pub fn with_adaptive_concurrency(mut self, is_adaptive: bool) -> Self {
         self.adaptive_concurrency = is_adaptive;
+        self.is_concurrency_explicit = true;
         self
     }
 
@@ -207,6 +235,22 @@ impl HostServices {
         self.adaptive_concurrency
     }
 
+    /// Whether the host, or the sink's `concurrency` key, has set
+    /// [`sink_concurrency`](Self::sink_concurrency) or
+    /// [`adaptive_concurrency`](Self::adaptive_concurrency). If not, a plugin may prefer its own
+    /// default to theirs.
+    #[must_use]
+    pub fn is_concurrency_explicit(&self) -> bool {
+        self.is_concurrency_explicit
+    }
+
+    /// Whether the host's callers wait for their sends. See
+    /// [`for_application`](Self::for_application).
+    #[must_use]
+    pub fn is_for_application(&self) -> bool {
+        self.is_for_application
+    }
+
     /// Returns the wall-clock time.
     #[must_use]
     pub fn now(&self) -> SystemTime {
@@ -290,6 +334,8 @@ impl HostServices {
             claim_check,
             sink_concurrency,
             adaptive_concurrency,
+            is_concurrency_explicit,
+            is_for_application,
             clock,
             entropy,
             environment,
@@ -311,6 +357,8 @@ impl HostServices {
             ],
             sink_concurrency: *sink_concurrency,
             adaptive_concurrency: *adaptive_concurrency,
+            is_concurrency_explicit: *is_concurrency_explicit,
+            is_for_application: *is_for_application,
         }
     }
 

@@ -119,12 +119,14 @@ impl DeliveryKeys {
     /// Returns the services with which to build the sink. A sink that batches takes its concurrency
     /// limit from them.
     pub fn services_for(delivery: &DeliveryOptions, services: &HostServices) -> HostServices {
-        let is_adaptive = delivery.adaptive_concurrency
-            || (delivery.concurrency.is_none() && services.adaptive_concurrency());
-        services
-            .clone()
-            .with_sink_concurrency(delivery.concurrency.unwrap_or(services.sink_concurrency()))
-            .with_adaptive_concurrency(is_adaptive)
+        let services = services.clone();
+        match (delivery.concurrency, delivery.adaptive_concurrency) {
+            (None, false) => services,
+            (None, true) => services.with_adaptive_concurrency(true),
+            (Some(limit), is_adaptive) => services
+                .with_sink_concurrency(limit)
+                .with_adaptive_concurrency(is_adaptive),
+        }
     }
 }
 

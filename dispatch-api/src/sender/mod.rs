@@ -126,8 +126,9 @@ impl Sender {
     /// fail them with `NoRoute` instead, declare the tenant
     /// [without sinks](crate::routes::RouteTable::with_tenant).
     ///
-    /// Of a sink's [`DeliveryOptions`](crate::routes::DeliveryOptions), only a fixed `concurrency`
-    /// applies.
+    /// Of a sink's [`DeliveryOptions`](crate::routes::DeliveryOptions), only `concurrency` applies.
+    /// Its value `"auto"` needs a sink that adapts its own limit, as a batching SQS sink does. Build
+    /// the sinks with [`HostServices::for_application`].
     ///
     /// While a FIFO queue of a route fails with transient errors, later messages of the same groups
     /// can also wait for it before they reach the route's other sinks.

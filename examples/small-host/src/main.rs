@@ -49,7 +49,7 @@ struct App {
 
 impl App {
     fn new(config: Config) -> Result<Self> {
-        let services = HostServices::new();
+        let services = HostServices::for_application();
         let routing = Routing::new(config, services.clone())?;
         let routes = Arc::clone(&routing.routes);
         let sender = Sender::for_routes(routes, SOURCE).timeout(REQUEST_TIMEOUT);

@@ -27,6 +27,15 @@ const APPLICATION_REQUESTS: NonZeroUsize = NonZeroUsize::new(128).expect("128 is
 /// The interval between its partial batches to a FIFO queue, which allows 300 requests a second.
 const APPLICATION_FIFO_INTERVAL: Duration = Duration::from_millis(4);
 
+impl Purpose {
+    fn of(services: &HostServices) -> Self {
+        match services.is_for_application() {
+            true => Self::Application,
+            false => Self::Webhooks,
+        }
+    }
+}
+
 impl SqsSink {
     /// Creates a sink for an application's own messages from a queue's URL or ARN, without network
     /// access. It uses the ordinary [AWS credentials](crate#credentials).
@@ -72,13 +81,14 @@ impl SqsSink {
     }
 
     /// Validates the options, reads the configured certificates and creates the sink, without
-    /// network access. Its defaults suit webhooks, and include [`Format::Message`].
+    /// network access. Its defaults suit webhooks, and include [`Format::Message`]. With
+    /// [`HostServices::for_application`], it batches as [`SqsSink::for_queue`] does.
     ///
     /// # Errors
     ///
     /// Returns all problems at once, each with its key.
     pub fn new(options: SinkOptions, services: &HostServices) -> Result<Self, Problems> {
-        Self::from_struct(options, services, Purpose::Webhooks)
+        Self::from_struct(options, services, Purpose::of(services))
     }
 
     fn from_struct(
@@ -99,7 +109,7 @@ impl SqsSink {
     ///
     /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
-        Self::build(options, services, Purpose::Webhooks)
+        Self::build(options, services, Purpose::of(services))
     }
 
     fn build(options: &Value, services: &HostServices, purpose: Purpose) -> Result<Self, Problems> {
@@ -119,8 +129,11 @@ impl SqsSink {
 
         let is_eager = purpose == Purpose::Application && options.batch_linger_ms.is_none();
         if let Some(batch) = &mut config.batch {
-            batch.adaptive_inflight =
-                services.adaptive_concurrency() && options.batch_max_inflight.is_none();
+            let is_adaptive = match services.is_concurrency_explicit() {
+                true => services.adaptive_concurrency(),
+                false => purpose == Purpose::Application,
+            };
+            batch.adaptive_inflight = is_adaptive && options.batch_max_inflight.is_none();
             if purpose == Purpose::Application && batch.adaptive_inflight {
                 batch.max_inflight = APPLICATION_REQUESTS;
             }

@@ -13,6 +13,7 @@ mod bench;
 mod blocked_runtime;
 #[path = "../../../sink-testkit/tests/shared/blocking.rs"]
 mod blocking;
+mod by_name;
 #[path = "../../../sink-testkit/tests/shared/clock.rs"]
 mod clock;
 #[cfg(target_os = "linux")]

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use dispatch_api::Sender;
 use dispatch_api::consume::{Consumer, ConsumerSettings, Received, SourceError};
 use sink_sqs::{HostServices, Outgoing, QueueOptions, SqsQueue};
 use tokio::sync::Mutex;
@@ -11,9 +12,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::situation::Api;
 use super::world::{Attempt, BATCH_WAIT, Worker, World, number_of};
+use crate::by_name;
 
 /// Creates the handle of one process.
-fn queue(world: &World) -> SqsQueue {
+pub(super) fn queue(world: &World) -> SqsQueue {
     let options = QueueOptions {
         endpoint: Some(world.endpoint.clone()),
         access_key_id: Some("test".to_owned()),
@@ -28,16 +30,23 @@ fn queue(world: &World) -> SqsQueue {
     SqsQueue::for_queue_with(queue, options, &services).unwrap()
 }
 
-pub(super) async fn send(world: &Arc<World>, messages: VecDeque<u32>) {
-    let (queue, unsent) = (queue(world), Arc::new(Mutex::new(messages)));
+/// Creates a sender for a sink that is built by name.
+pub(super) fn routed(world: &World) -> Sender {
+    let options = serde_json::json!({"endpoint": world.endpoint, "format": "raw"});
+    let services = HostServices::for_application();
+    by_name::sender(by_name::sink(&world.queue_url, options, &services))
+}
+
+pub(super) async fn send(world: &Arc<World>, sender: Sender, messages: VecDeque<u32>) {
+    let unsent = Arc::new(Mutex::new(messages));
     let callers: JoinSet<()> = (0..world.row.concurrency)
-        .map(|_| send_in_turn(Arc::clone(world), queue.clone(), Arc::clone(&unsent)))
+        .map(|_| send_in_turn(Arc::clone(world), sender.clone(), Arc::clone(&unsent)))
         .collect();
     callers.join_all().await;
 }
 
 /// One caller, which awaits each send before it takes the next message.
-async fn send_in_turn(world: Arc<World>, queue: SqsQueue, unsent: Arc<Mutex<VecDeque<u32>>>) {
+async fn send_in_turn(world: Arc<World>, sender: Sender, unsent: Arc<Mutex<VecDeque<u32>>>) {
     loop {
         // The lock makes the sends of messages that arrive together start in order.
         let mut unsent = unsent.lock().await;
@@ -52,7 +61,7 @@ async fn send_in_turn(world: Arc<World>, queue: SqsQueue, unsent: Arc<Mutex<VecD
             message = message.group(group.to_string());
             message = message.deduplication_id(number.to_string());
         }
-        if queue.send(message).await.is_ok() {
+        if sender.send(message).await.is_ok() {
             world.record_success(number);
         }
     }

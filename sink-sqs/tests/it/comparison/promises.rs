@@ -11,7 +11,11 @@ use crate::test_size::sized;
 #[test]
 fn steady_fifo_sends_stay_within_the_quota() {
     for senders in sized(vec![1], vec![1, 3]) {
-        for per_second in [500, 1_000] {
+        for (program, per_second) in [
+            (Program::Library, 500),
+            (Program::Library, 1_000),
+            (Program::Routed, 1_000),
+        ] {
             let row = Situation {
                 role: Role::Send { senders },
                 fifo_groups: Some(100),
@@ -24,8 +28,8 @@ fn steady_fifo_sends_stay_within_the_quota() {
                 ..SEND
             };
 
-            let outcome = run(row, Program::Library, 1);
-            println!("{per_second} messages a second from {senders}: {outcome:?}");
+            let outcome = run(row, program, 1);
+            println!("{program:?}, {per_second} messages a second from {senders}: {outcome:?}");
             assert!(outcome.is_complete());
             // Processes share the quota, but do not know of each other.
             assert!(senders > 1 || outcome.p99_wait <= millis(60));

@@ -16,9 +16,11 @@ use crate::clock::runtime_that_skips_idle_time;
 /// The simulated time after which a stalled run ends.
 const TIME_LIMIT: Duration = Duration::from_secs(900);
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Program {
     Library,
+    /// Like `Library`, but sends as the README's host does.
+    Routed,
     Plain,
 }
 
@@ -46,7 +48,10 @@ async fn send_all(world: &Arc<World>, senders: u32, program: Program) {
         let is_own = |number: &u32| world.row.key_of(*number) % senders == index;
         let messages = (0..world.row.messages).filter(is_own).collect();
         match program {
-            Program::Library => library::send(world, messages).await,
+            Program::Library => {
+                library::send(world, library::queue(world).sender(), messages).await
+            }
+            Program::Routed => library::send(world, library::routed(world), messages).await,
             Program::Plain => plain::send(world, senders, messages).await,
         }
     };
@@ -81,7 +86,9 @@ async fn run_worker(worker: Worker, program: Program) {
     let mut start = |lifetime| {
         let stop_at = Instant::now() + lifetime;
         match program {
-            Program::Library => consumers.spawn(library::consume(worker.clone(), stop_at)),
+            Program::Library | Program::Routed => {
+                consumers.spawn(library::consume(worker.clone(), stop_at))
+            }
             Program::Plain => consumers.spawn(plain::consume(worker.clone(), stop_at)),
         }
     };

@@ -32,6 +32,7 @@ struct Rescue {
     swap_after: Duration,
     /// The number of tenants that stay at the old sink. Together they have `MESSAGES` too.
     others: usize,
+    is_for_application: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,6 +72,7 @@ pub(super) fn run_drawn(seed: u64, trace: &mut Vec<String>) {
         trouble: rng.choice(troubles).unwrap(),
         swap_after: Duration::from_millis(rng.u64(100..7_000)),
         others: rng.choice([0, 1, 40]).unwrap(),
+        is_for_application: rng.bool(),
     };
 
     trace.push(format!("  {rescue:?}"));
@@ -82,13 +84,16 @@ pub(super) fn run_drawn(seed: u64, trace: &mut Vec<String>) {
 fn a_swap_rescues_the_messages_that_wait_at_a_silent_queue() {
     let mut faults = Vec::new();
     for engine in ENGINES {
-        for queue in QUEUES {
+        for (queue, is_for_application) in
+            QUEUES.into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
             let rescue = Rescue {
                 engine,
                 queue,
                 trouble: Trouble::Silent,
                 swap_after: Duration::from_secs(1),
                 others: 40,
+                is_for_application,
             };
             faults.extend(rescue.run(1).err().map(|it| format!("{rescue:?}: {it}")));
         }
@@ -98,14 +103,17 @@ fn a_swap_rescues_the_messages_that_wait_at_a_silent_queue() {
 
 #[test]
 fn a_swap_ends_the_backoffs_that_a_throttled_queue_has_caused() {
-    let rescue = Rescue {
-        engine: Engine::Sender,
-        queue: Queue::Standard,
-        trouble: Trouble::Throttled,
-        swap_after: Duration::from_secs(15),
-        others: 0,
-    };
-    assert_eq!(rescue.run(1), Ok(()));
+    for is_for_application in [false, true] {
+        let rescue = Rescue {
+            engine: Engine::Sender,
+            queue: Queue::Standard,
+            trouble: Trouble::Throttled,
+            swap_after: Duration::from_secs(15),
+            others: 0,
+            is_for_application,
+        };
+        assert_eq!(rescue.run(1), Ok(()));
+    }
 }
 
 impl Rescue {
@@ -115,9 +123,11 @@ impl Rescue {
     }
 
     async fn swap_in_trouble(self, seed: u64) -> Result<(), String> {
-        let services = HostServices::new()
-            .with_seed(seed)
-            .with_environment(|_| None);
+        let services = match self.is_for_application {
+            true => HostServices::for_application(),
+            false => HostServices::new(),
+        };
+        let services = services.with_seed(seed).with_environment(|_| None);
         let error = |code| Fault::answer(Answer::error(code));
         let trouble = match self.trouble {
             Trouble::Silent => Fault::silence(),
@@ -139,6 +149,11 @@ impl Rescue {
             .await;
         // Requests that have already left reach the server.
         sleep(Duration::from_millis(50)).await;
+        // A queue that had stored these messages without responding would duplicate them.
+        let sent = String::from_iter(old.requests().iter().map(|it| it.json().to_string()));
+        let was_sent = |number: &usize| sent.contains(&format!("\"{}\"", body(MOVED, *number)));
+        let possible_duplicates = (0..MESSAGES).filter(was_sent).count();
+        println!("{self:?}: {possible_duplicates} of {MESSAGES} were sent to both queues");
         old.clear_requests();
         sleep_until(deadline).await;
 

@@ -1,0 +1,127 @@
+//! A sink that is built by name, with and without `HostServices::for_application`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::Sender;
+use dispatch_api::plugin::{HostServices, Registry};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use sink_testkit::sqs::{Fault, SqsServer};
+use tokio::time::{Instant, timeout};
+
+use crate::bench::{FIFO_QUEUE, QUEUE, envelope, numbered};
+use crate::clock::runtime_that_skips_idle_time;
+
+/// The queue of the tenant of `envelope` and `numbered`, and a template for its name.
+const QUEUE_NAMES: [&str; 2] = ["quay-7", "{tenant_id}"];
+
+pub(crate) fn sink(url: &str, mut table: Value, services: &HostServices) -> NamedSink {
+    table["kind"] = "sqs".into();
+    table["queue_url"] = url.into();
+    table["region"] = "us-east-1".into();
+    table["access_key_id"] = "test".into();
+    table["secret_access_key"] = "test".into();
+    let registry = Registry::with([&sink_sqs::PLUGIN]).unwrap();
+    NamedSink::from_table("queue", &table, &registry, services).unwrap()
+}
+
+fn table(sink: NamedSink) -> RouteTable {
+    RouteTable::new().with_source("harbor", [sink], Default::default())
+}
+
+pub(crate) fn sender(sink: NamedSink) -> Sender {
+    Sender::for_routes(TenantRoutes::new(table(sink)), "harbor")
+}
+
+async fn server() -> SqsServer {
+    let builder = SqsServer::builder().verify_signatures(false);
+    let server = builder.start().await.unwrap();
+    server.create_queue(QUEUE_NAMES[0], []).await.unwrap();
+    server
+}
+
+/// Counts the requests that 200 concurrent sends have in flight before the first response.
+async fn requests_in_flight(server: &SqsServer, sender: &Sender) -> usize {
+    server.fault(None, Fault::silence().always());
+    let sends = join_all((0..200).map(|number| sender.send(numbered(number))));
+    timeout(Duration::from_millis(500), sends)
+        .await
+        .unwrap_err();
+    server.requests().len()
+}
+
+#[tokio::test]
+async fn the_setting_does_not_change_a_request() {
+    let server = server().await;
+    for (queue, fifo) in [(QUEUE, None), (FIFO_QUEUE, Some(("FifoQueue", "true")))] {
+        let url = server.create_queue(queue, fifo).await.unwrap();
+        for options in [json!({}), json!({"format": "raw"})] {
+            server.clear_requests();
+            for services in [HostServices::new(), HostServices::for_application()] {
+                let sender = sender(sink(&url, options.clone(), &services));
+                sender.send(envelope()).await.unwrap();
+            }
+
+            let requests = server.requests();
+            assert_eq!(requests.len(), 2);
+            assert_eq!(requests[0].json(), requests[1].json());
+        }
+    }
+}
+
+#[test]
+fn the_setting_changes_only_the_limits_that_are_not_explicit() {
+    let application = HostServices::for_application;
+    let limited = || application().with_sink_concurrency(8.try_into().unwrap());
+    // The services and the options, and whether a lone send waits, and the requests in flight.
+    let rows = [
+        (HostServices::new(), json!({}), (true, 8)),
+        (application(), json!({}), (false, 20)),
+        (application(), json!({"batch_linger_ms": 20}), (true, 20)),
+        (application(), json!({"concurrency": 8}), (false, 8)),
+        (application(), json!({"batch_max_inflight": 3}), (false, 3)),
+        (
+            application().with_adaptive_concurrency(false),
+            json!({}),
+            (false, 8),
+        ),
+        (limited(), json!({}), (false, 8)),
+        (limited(), json!({"concurrency": "auto"}), (false, 20)),
+    ];
+
+    for (row, (services, options, expected)) in rows.into_iter().enumerate() {
+        for name in QUEUE_NAMES {
+            let observed = runtime_that_skips_idle_time().block_on(async {
+                let server = server().await;
+                let sender = sender(sink(&server.queue_url(name), options.clone(), &services));
+
+                let began = Instant::now();
+                sender.send(envelope()).await.unwrap();
+                let has_waited = began.elapsed() >= Duration::from_millis(20);
+                server.clear_requests();
+                (has_waited, requests_in_flight(&server, &sender).await)
+            });
+            assert_eq!(observed, expected, "row {row}, {name}");
+        }
+    }
+}
+
+#[test]
+fn a_reload_applies_an_explicit_limit_that_equals_the_hosts_default() {
+    for name in QUEUE_NAMES {
+        runtime_that_skips_idle_time().block_on(async {
+            let (server, services) = (server().await, HostServices::for_application());
+            let load = |options| table(sink(&server.queue_url(name), options, &services));
+            let routes = Arc::new(TenantRoutes::new(load(json!({}))));
+
+            routes
+                .swap(load(json!({"concurrency": 8})), Instant::now())
+                .await;
+
+            let sender = Sender::for_routes(routes, "harbor");
+            assert_eq!(requests_in_flight(&server, &sender).await, 8, "{name}");
+        });
+    }
+}
