@@ -1,11 +1,10 @@
 //! A `Sender` over sink-sqs, as an application uses it: raw payloads with one attribute.
 
-use std::sync::Arc;
-
 use dispatch_api::message::HeaderForwarding;
-use dispatch_api::plugin::{BuiltSink, HostServices};
+use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{Envelope, Outgoing, Sender};
+use serde_json::json;
 use sink_sqs::{SinkOptions, SqsSink};
 
 use super::sink::outstanding;
@@ -17,9 +16,20 @@ pub(crate) fn sender(queue_url: &str) -> Result<Sender, Failure> {
     Ok(Sender::new(application_sink(queue_url)?))
 }
 
+/// Creates a sender as the README's first program does, without tuning keys.
 pub(crate) fn routed_sender(queue_url: &str) -> Result<Sender, Failure> {
-    let sink = BuiltSink::new(Arc::new(application_sink(queue_url)?));
-    let sinks = [NamedSink::new("queue", sink)];
+    let options = json!({
+        "kind": "sqs",
+        "queue_url": queue_url,
+        "format": "raw",
+        "region": REGION,
+        "access_key_id": KEY_ID,
+        "secret_access_key": SECRET,
+    });
+    let (registry, services) = (Registry::linked()?, HostServices::for_application());
+    let sinks = [NamedSink::from_table(
+        "queue", &options, &registry, &services,
+    )?];
     let table = RouteTable::new().with_source("orders", sinks, HeaderForwarding::Default);
     Ok(Sender::for_routes(TenantRoutes::new(table), "orders"))
 }

@@ -18,16 +18,19 @@ use crate::client::sender::{application_sink, as_outgoing, routed_sender, sender
 use crate::compare::Choice;
 use crate::latency;
 use crate::meter::process_cpu;
+use crate::process::peak_rss_mib;
 use crate::workload::github_hooks;
+
+const TENANTS: usize = 20;
 
 /// A sender that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Client {
     /// A Sender over `SqsSink::for_queue`
     Sender,
-    /// The same with `SqsSink::plain`, which adds no attributes
+    /// The same with `SqsSink::plain`, which adds no attributes, as in `SqsQueue`
     Plain,
-    /// As `sender`, with `Sender::for_routes` and a route to that sink
+    /// The README's first program: a sink that is built by name, and 20 tenants
     Routed,
     /// aws-sdk-sqs: a task for each caller or, with batches, for each ten callers or each FIFO group
     Sdk,
@@ -60,9 +63,22 @@ pub(super) struct Timing {
     pub(super) elapsed: Duration,
     pub(super) cpu: Duration,
     pub(super) p99_ms: f64,
+    pub(super) peak_mib: f64,
 }
 
-impl Producer for Sender {
+struct Library {
+    sender: Sender,
+    tenants: Vec<String>,
+}
+
+impl Library {
+    fn new(sender: Sender, tenants: usize) -> Self {
+        let tenants = (0..tenants).map(|it| format!("tenant-{it}")).collect();
+        Self { sender, tenants }
+    }
+}
+
+impl Producer for Library {
     fn batch_size(&self) -> usize {
         1
     }
@@ -75,7 +91,15 @@ impl Producer for Sender {
                     .group(group.to_string())
                     .deduplication_id(number.to_string());
             }
-            self.send(message).await?;
+            // A FIFO group belongs to one tenant.
+            if let Some(index) = batch
+                .group
+                .unwrap_or(number)
+                .checked_rem(self.tenants.len())
+            {
+                message = message.tenant(&self.tenants[index]);
+            }
+            self.sender.send(message).await?;
         }
         Ok(())
     }
@@ -90,12 +114,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     // As under `#[tokio::main]`.
     let timing = tokio::runtime::Runtime::new()?.block_on(async {
         match options.client {
-            Client::Sender => measure(sender(&queue_url)?, workload).await,
+            Client::Sender => measure(Library::new(sender(&queue_url)?, 0), workload).await,
             Client::Plain => {
                 let sink = application_sink(&queue_url)?.plain();
-                measure(Sender::new(sink), workload).await
+                measure(Library::new(Sender::new(sink), 0), workload).await
             }
-            Client::Routed => measure(routed_sender(&queue_url)?, workload).await,
+            Client::Routed => {
+                measure(Library::new(routed_sender(&queue_url)?, TENANTS), workload).await
+            }
             #[cfg(feature = "peers")]
             Client::Sdk => measure(super::sdk::Sdk::new(&endpoint, workload), workload).await,
             #[cfg(not(feature = "peers"))]
@@ -132,6 +158,7 @@ async fn measure(producer: impl Producer, workload: Workload) -> Result<Timing, 
         elapsed,
         cpu,
         p99_ms: latency::at(&waits, 0.99),
+        peak_mib: peak_rss_mib(std::process::id())?,
     })
 }
 

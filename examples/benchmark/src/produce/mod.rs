@@ -23,5 +23,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     results.print("Requests:", Trial::requests);
     results.print("Requests per message:", Trial::requests_per_message);
     results.print("CPU time per message, µs:", Trial::cpu_us);
+    results.print("Peak memory, MiB:", Trial::peak_mib);
     Ok(())
 }

@@ -50,6 +50,10 @@ impl Trial {
         self.timing.p99_ms
     }
 
+    pub(super) fn peak_mib(&self) -> f64 {
+        self.timing.peak_mib
+    }
+
     pub(super) fn requests(&self) -> f64 {
         self.requests
     }
