@@ -190,13 +190,16 @@ impl Attempt {
     }
 
     /// Returns the sinks that have no final result yet, each with its version of `ctx`.
-    pub(crate) fn remaining(&self, ctx: &DeliveryContext) -> Vec<(&SinkGuard, DeliveryContext)> {
+    pub(crate) fn remaining(
+        &self,
+        ctx: &DeliveryContext,
+    ) -> impl Iterator<Item = (&SinkGuard, DeliveryContext)> {
         let Selection {
             sinks,
             forward_headers,
         } = &self.selection;
         let is_final = |name| self.receipts.contains_key(name) || self.errors.contains_key(name);
-        let remaining = sinks.iter().filter(|sink| !is_final(sink.name()));
+        let remaining = sinks.iter().filter(move |sink| !is_final(sink.name()));
 
         let with_context = |sink| {
             let mut ctx = ctx
@@ -205,7 +208,12 @@ impl Attempt {
             ctx.sink_mark = mark_of(sink, sinks);
             (sink, ctx)
         };
-        remaining.map(with_context).collect()
+        remaining.map(with_context)
+    }
+
+    /// Whether the hook has one sink, and no earlier attempt has left a result.
+    pub(crate) fn is_single(&self) -> bool {
+        self.selection.sinks.len() == 1 && self.receipts.is_empty() && self.errors.is_empty()
     }
 
     /// Returns the value from which a later attempt continues if this one is not made.
@@ -239,6 +247,9 @@ impl Attempt {
 /// Returns a suffix for the sink's deduplication id if another of the hook's sinks has the same
 /// deduplication scope.
 fn mark_of(sink: &SinkGuard, all: &[SinkGuard]) -> Option<Fingerprint> {
+    if all.len() == 1 {
+        return None;
+    }
     let scope = Some(sink.guarantees().dedup_scope?);
     let sharing = all.iter().filter(|it| it.guarantees().dedup_scope == scope);
     (sharing.count() > 1).then(|| Fingerprint::of([sink.name().as_bytes()]))

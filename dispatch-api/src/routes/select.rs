@@ -87,7 +87,11 @@ impl Routed {
     /// Records the event type and the skipped sinks in the hook, so that they are stored with it.
     #[must_use]
     pub fn annotate(&self, hook: Envelope) -> Envelope {
-        let hook = hook.with_skipped_sinks(self.skipped.clone());
+        // Changing a shared envelope copies its fields.
+        let hook = match hook.skipped_sinks() == self.skipped {
+            true => hook,
+            false => hook.with_skipped_sinks(self.skipped.clone()),
+        };
         match &self.event_type {
             Some(event_type) => hook.with_event_type(event_type),
             None => hook,

@@ -235,12 +235,9 @@ async fn attempt_routed(
     sending: &mut Sending,
 ) -> Attempted {
     let (attempt, turn, time) = (&routed.attempt, Arc::new(turn), sending.time);
-    let mut deliveries = Vec::new();
-    for ((sink, mut ctx), to) in attempt
-        .remaining(&sending.ctx)
-        .into_iter()
-        .zip(destinations)
-    {
+    // An exact capacity, because these futures are large.
+    let mut deliveries = Vec::with_capacity(destinations.len());
+    for ((sink, mut ctx), to) in attempt.remaining(&sending.ctx).zip(destinations) {
         ctx.departure = to.capacity.departure(turn.number, gates.clone(), time);
         let turn = Arc::clone(&turn);
         deliveries.push(async move {
@@ -254,7 +251,15 @@ async fn attempt_routed(
     }
     drop(turn);
 
-    let (results, failures): (Vec<_>, Vec<_>) = join_all(deliveries).await.into_iter().unzip();
+    let mut ended = join_all(deliveries).await;
+    // The usual send needs no maps of results.
+    if let [((_, Ok(receipt)), _)] = &mut *ended
+        && attempt.is_single()
+    {
+        return Attempted::Stored(std::mem::take(receipt));
+    }
+
+    let (results, failures): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
     let error = match attempt.finish(results) {
         Ok(receipts) => {
             return Attempted::Stored(receipts.into_values().next().unwrap_or_default());
