@@ -147,7 +147,7 @@ fn compare(
 ) -> Comparison {
     // With the same seed, the control would have the same luck as the loop.
     let subject = match program {
-        Program::Library => run(row, program, seed),
+        Program::Library | Program::Routed => run(row, program, seed),
         Program::Plain => run(row, program, !seed),
     };
     let plain = run(row, Program::Plain, seed);
