@@ -14,11 +14,15 @@ use crate::wait::until;
 /// Makes the client return to the beginning of its partition.
 fn reset_position(cluster: &Cluster) {
     let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_OFFSET_OUT_OF_RANGE;
-    cluster.mock.request_errors(RDKafkaApiKey::Fetch, &[error]);
+    // The client ignores the error of its first fetch at the end of a partition.
+    let responses = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR, error];
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::Fetch, &responses);
 }
 
 /// Rejects commits with an error that the source does not retry at once.
-fn reject_commits(cluster: &Cluster, count: usize) {
+pub(crate) fn reject_commits(cluster: &Cluster, count: usize) {
     let errors = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE; count];
     cluster
         .mock
@@ -32,7 +36,7 @@ async fn one_reset_of_the_client_repeats_nothing_but_a_second_one_is_followed() 
         put(&cluster, &[(b"k", b"first")], &[]);
         // Without a committed starting position, the client looks up the beginning.
         reject_commits(&cluster, usize::from(start == "latest"));
-        let options = json!({"start": start, "properties": {"fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 10}});
+        let options = json!({"start": start, "properties": {"fetch.wait.max.ms": 50}});
         let subscription = source(&cluster, options).open().await.unwrap();
         if start == "earliest" {
             next(&*subscription).await.ack().await.unwrap();
