@@ -268,14 +268,11 @@ impl<T> Lane<T> {
             .throttled_hook
             .replace(evidence.hook)
             .is_none_or(|last| last == evidence.hook);
-        let is_lane_working = evidence
-            .failing_since
-            .is_some_and(|since| self.breaker.has_succeeded_since(since));
         if self.order == Order::Scheduler {
             // The hook keeps its position, so its lane waits out its backoff.
             let delay = throttle.backoff.max(throttle.delay);
             self.breaker.throttled(delay, now);
-        } else if !(is_lane_working || (is_sink_working && is_same_hook)) {
+        } else if !(is_sink_working && is_same_hook) {
             self.breaker.throttled(throttle.delay, now);
         }
     }

@@ -499,3 +499,28 @@ async fn a_throttle_follows_a_rename() {
     sleep(10 * SECOND).await;
     assert!(running.outbox.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_follows_the_rate_limit_of_its_endpoint_even_when_its_hooks_are_retries() {
+    let requests_by_second = std::sync::Mutex::new([0; 121]);
+    let sink = Scripted::new(move |call| {
+        let requests = &mut requests_by_second.lock().unwrap()[call.at.as_secs() as usize];
+        *requests += 1;
+        match *requests <= 10 {
+            true => (Duration::from_millis(20), stored()),
+            false => (Duration::from_millis(20), throttled_for(SECOND)),
+        }
+    });
+
+    let routes = table([named("main", &sink)]);
+    let running = start(outbox(0..1_000, "acme", "main"), Default::default(), routes);
+    sleep(120 * SECOND).await;
+
+    assert_eq!(
+        (running.outbox.len(), running.outbox.take_dead().len()),
+        (0, 0)
+    );
+    let calls = sink.calls();
+    let mut seconds = calls.chunk_by(|a, b| a.at.as_secs() == b.at.as_secs());
+    assert!(seconds.all(|requests| requests.len() <= 20));
+}

@@ -10,8 +10,8 @@ use super::types::{Lane, SinkGroup, SinkHealth, SinkStatus};
 use crate::store::LastError;
 use crate::store::report::LimitedBy;
 
-const THROTTLE_ADVICE: &str =
-    "The destination asked for a delay. If this persists, raise its limit.";
+const THROTTLE_ADVICE: &str = "The destination asked for a delay. If this persists, set the sink's rate_limit, or raise \
+     the destination's limit.";
 const BACKOFF_ADVICE: &str =
     "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
 const BLOCKED_ADVICE: &str =
