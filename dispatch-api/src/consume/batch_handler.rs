@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
@@ -52,8 +52,11 @@ impl Consumer {
     ///
     /// `Ok` acknowledges the call's messages. After an error, a panic or a
     /// [timeout](Self::handler_timeout), the handler is called again with parts of the batch, so
-    /// **it must be atomic or idempotent**. If the calls keep failing, the remaining messages are
-    /// retried later. A [last attempt](Received::is_last_attempt) fails only in a call of its own, so
+    /// **it must be idempotent**. If many calls in a row fail, for at least that timeout, the
+    /// remaining messages are retried later. A timeout makes the consumer
+    /// [unhealthy](Self::health) until the next success.
+    ///
+    /// A [last attempt](Received::is_last_attempt) fails only in a call of its own, so
     /// a bad message does not dead-letter a good one, provided that the source knows its attempt
     /// limit. Each part has the whole timeout, so keep that short.
     ///
@@ -90,9 +93,10 @@ impl Consumer {
             max,
             wait,
             is_ordered,
-            timeout: self.settings.handler_timeout,
-            overruns: Arc::new(Overruns::new(self.settings.handler_timeout)),
-            observer: Arc::clone(&self.observer),
+            timeout: self.shared.settings.handler_timeout,
+            overruns: Arc::new(Overruns::new(self.shared.settings.handler_timeout)),
+            observer: Arc::clone(&self.shared.observer),
+            has_timed_out: self.shared.has_call_timed_out.clone(),
             stop: stop.clone(),
             failures: RateLimitedLog::new(),
         };
@@ -103,7 +107,7 @@ impl Consumer {
             .handler_timeout(Duration::MAX);
         let (sender, arrivals) = mpsc::unbounded_channel();
         let join = move |received| join_batch(received, sender);
-        let join = Fallible::new(join, consumer.settings.clone());
+        let join = Fallible::new(join, consumer.shared.settings.clone());
         let mut consuming =
             pin!(consumer.run_source(queue, SubscriptionPlan::new(), join, stop.clone()));
         // At the deadline, the consumer would release the messages of a call that blocks its thread.
@@ -176,6 +180,7 @@ struct Calls<F> {
     timeout: Duration,
     overruns: Arc<Overruns>,
     observer: Arc<dyn Observer>,
+    has_timed_out: watch::Sender<bool>,
     stop: Stop,
     failures: RateLimitedLog,
 }
@@ -221,21 +226,27 @@ where
 
     /// Calls the handler, and again with the halves of each part that fails, oldest first.
     async fn handle(&self, batch: Vec<Waiting>) {
-        // Twice the failures that it takes to find one bad message. More suggest an outage.
+        // Twice the failures that it takes to find one bad message. More suggest an outage, or
+        // adjacent bad messages, which usually fail too quickly to fill a whole timeout.
         let max_failures = 2 * (self.max.ilog2() + 1);
         let (mut parts, mut failures_in_a_row) = (vec![batch], 0);
+        let mut failing_since = Instant::now();
 
         while let Some(mut part) = parts.pop() {
             let failure = match self.call(&part).await {
                 None => return,
                 Some(Err(failure)) => Arc::new(failure),
                 Some(Ok(())) => {
-                    failures_in_a_row = 0;
+                    (failures_in_a_row, failing_since) = (0, Instant::now());
+                    self.has_timed_out.send_if_modified(std::mem::take);
                     reply(part, &Ok(())).await;
                     continue;
                 }
             };
 
+            if matches!(*failure, Failure::Timeout) {
+                self.has_timed_out.send_replace(true);
+            }
             self.report(&part, &failure);
             let is_unreadable = matches!(&*failure, Failure::Error(error) if part.iter().any(|it| is_about_message(&it.received, &**error)));
             if let [one] = &*part {
@@ -251,12 +262,15 @@ where
                 continue;
             }
             failures_in_a_row += 1;
-            if failures_in_a_row == max_failures {
-                let rest = parts.drain(..).rev().flatten();
-                let (last_attempts, others): (Vec<_>, Vec<_>) =
-                    rest.partition(|it| it.received.is_last_attempt());
+            if failures_in_a_row >= max_failures && failing_since.elapsed() >= self.timeout {
+                let can_retry = |it: &mut Waiting| !it.received.is_last_attempt();
+                let others = parts
+                    .iter_mut()
+                    .rev()
+                    .flat_map(|it| it.extract_if(.., can_retry));
+                let others = Vec::from_iter(others);
                 reply(others, &Err(Arc::new(Failure::Batch(failure)))).await;
-                parts.extend(Some(last_attempts).filter(|it| !it.is_empty()));
+                parts.retain(|it| !it.is_empty());
             }
         }
     }

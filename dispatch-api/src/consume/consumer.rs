@@ -15,9 +15,9 @@ use super::driver::{Driver, Origin};
 use super::fallible::Fallible;
 use super::handler::{Handler, Observer};
 use super::health::ConsumerHealth;
-use super::log::LogObserver;
 use super::outage::Outage;
 use super::settings::{ConsumerReport, ConsumerSettings};
+use super::shared::Shared;
 use crate::contract::source::delivery::Received;
 use crate::contract::source::error::SourceError;
 use crate::contract::source::{Source, Subscription, SubscriptionPlan};
@@ -135,28 +135,24 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// ended at the broker. Otherwise one of those receives could take a message and cost it a second
 /// attempt. Finally, the subscription is closed. The report accounts for every delivery.
 pub struct Consumer {
-    pub(super) settings: ConsumerSettings,
-    pub(super) observer: Arc<dyn Observer>,
+    pub(super) shared: Shared,
     pub(super) grace_period: Duration,
-    health: watch::Sender<ConsumerHealth>,
 }
 
 impl Consumer {
-    /// Creates a consumer that logs through a [`LogObserver`].
+    /// Creates a consumer that logs through a [`LogObserver`](super::LogObserver).
     #[must_use]
     pub fn new(settings: ConsumerSettings) -> Self {
         Self {
-            settings,
-            observer: Arc::new(LogObserver::new()),
+            shared: Shared::new(settings),
             grace_period: DEFAULT_GRACE_PERIOD,
-            health: watch::Sender::new(ConsumerHealth::NotConsuming),
         }
     }
 
     /// Sets the maximum number of handlers that run at once. Zero counts as one. Default: 8.
     #[must_use]
     pub fn concurrency(mut self, handlers: usize) -> Self {
-        self.settings.concurrency = NonZeroUsize::new(handlers).unwrap_or(NonZeroUsize::MIN);
+        self.shared.settings.concurrency = NonZeroUsize::new(handlers).unwrap_or(NonZeroUsize::MIN);
         self
     }
 
@@ -164,7 +160,7 @@ impl Consumer {
     /// `Duration::MAX` means no limit. Default: 5 minutes.
     #[must_use]
     pub fn handler_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.handler_timeout = timeout;
+        self.shared.settings.handler_timeout = timeout;
         self
     }
 
@@ -176,7 +172,7 @@ impl Consumer {
     /// the default would use up the queue's attempts in under a minute.
     #[must_use]
     pub fn retry_pause(mut self, pause: Duration) -> Self {
-        self.settings.retry_pause = pause;
+        self.shared.settings.retry_pause = pause;
         self
     }
 
@@ -192,7 +188,7 @@ impl Consumer {
     /// is still logged, because no other record of it remains.
     #[must_use]
     pub fn with_observer(mut self, observer: Arc<dyn Observer>) -> Self {
-        self.observer = observer;
+        self.shared.observer = observer;
         self
     }
 
@@ -203,7 +199,7 @@ impl Consumer {
     /// consumer has several runs at once, the channel has the latest change of any of them.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<ConsumerHealth> {
-        self.health.subscribe()
+        self.shared.health.subscribe()
     }
 
     /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) with a
@@ -235,7 +231,10 @@ impl Consumer {
         F: FnOnce(Received) -> R + Clone + Send + Sync + 'static,
         R: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send,
     {
-        let (handler, stop) = (Fallible::new(handler, self.settings.clone()), Stop::new());
+        let (handler, stop) = (
+            Fallible::new(handler, self.shared.settings.clone()),
+            Stop::new(),
+        );
         let plan = SubscriptionPlan::new();
         let mut running = pin!(self.run_source(Arc::new(queue), plan, handler, stop.clone()));
         tokio::select! {
@@ -289,7 +288,7 @@ impl Consumer {
                     Ok(subscription) => return Ok(subscription),
                     Err(error) => error,
                 };
-                let may_appear = !self.settings.until_empty && source.is_missing(&error);
+                let may_appear = !self.shared.settings.until_empty && source.is_missing(&error);
                 if !may_appear && !source.is_unavailable(&error) {
                     return Err(error);
                 }
@@ -311,7 +310,7 @@ impl Consumer {
     }
 
     fn outage(&self) -> Outage {
-        Outage::new(&self.settings, Arc::clone(&self.observer))
+        Outage::new(&self.shared.settings, Arc::clone(&self.shared.observer))
     }
 
     async fn drive(
@@ -325,21 +324,13 @@ impl Consumer {
         let span = tracing::error_span!("consumer", source = subscription.name());
         let planned = origin.as_ref().and_then(|origin| origin.plan.max_attempts);
         if let Some(max_attempts) = subscription.attempt_limit().or(planned) {
-            span.in_scope(|| self.settings.warn_of_short_retries(max_attempts));
+            span.in_scope(|| self.shared.settings.warn_of_short_retries(max_attempts));
         }
 
-        Driver::new(
-            self.settings.clone(),
-            Arc::clone(&self.observer),
-            subscription,
-            origin,
-            outage,
-            self.health.clone(),
-            handler,
-        )
-        .run(stop)
-        .instrument(span)
-        .await
+        Driver::new(&self.shared, subscription, origin, outage, handler)
+            .run(stop)
+            .instrument(span)
+            .await
     }
 }
 
@@ -353,7 +344,7 @@ impl Default for Consumer {
 impl fmt::Debug for Consumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer")
-            .field("settings", &self.settings)
+            .field("settings", &self.shared.settings)
             .finish_non_exhaustive()
     }
 }

@@ -23,12 +23,12 @@ use super::breaker::{Breaker, Permit};
 use super::broker::Broker;
 use super::failed_groups::FailedGroups;
 use super::groups::{Admitted, Groups};
-use super::handler::{Handler, Observer};
+use super::handler::Handler;
 use super::health::{ConsumerHealth, Streaks};
 use super::intake::{Intake, Next};
 use super::overruns::Overruns;
 use super::rate::TokenBucket;
-use super::settings::ConsumerSettings;
+use super::shared::Shared;
 use super::tally::Tally;
 use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry, Task};
 use crate::contract::source::Subscription;
@@ -78,18 +78,13 @@ pub(super) struct Deliveries<H> {
 }
 
 impl<H: Handler> Deliveries<H> {
-    pub(super) fn new(
-        settings: &ConsumerSettings,
-        observer: &Arc<dyn Observer>,
-        subscription: &dyn Subscription,
-        handler: H,
-    ) -> Self {
-        let broker = Broker::of(subscription);
+    pub(super) fn new(consumer: &Shared, subscription: &dyn Subscription, handler: H) -> Self {
+        let (settings, broker) = (&consumer.settings, Broker::of(subscription));
         let (sender, events) = mpsc::unbounded_channel();
         // A broker that locks groups counts each receive as an attempt. A log-based broker does
         // neither.
         let release_is_attempt = broker.locks_groups;
-        let observer = Arc::clone(observer);
+        let observer = Arc::clone(&consumer.observer);
         let context = Context::new(handler, settings, observer, release_is_attempt, sender);
         let now = Instant::now();
 

@@ -16,6 +16,7 @@ use super::health::ConsumerHealth;
 use super::intake::Next;
 use super::outage::{Outage, is_lasting};
 use super::settings::{ConsumerReport, ConsumerSettings};
+use super::shared::Shared;
 use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::error::SourceError;
@@ -68,6 +69,7 @@ pub(super) struct Driver<H> {
     /// The health that was last reported to the observer.
     health: ConsumerHealth,
     published_health: watch::Sender<ConsumerHealth>,
+    has_call_timed_out: watch::Receiver<bool>,
     deliveries: Deliveries<H>,
     receiving: FuturesUnordered<BoxFuture<'static, Response>>,
     /// The attempt to reopen the source, if one is in progress. The set has at most one entry.
@@ -76,18 +78,16 @@ pub(super) struct Driver<H> {
 
 impl<H: Handler> Driver<H> {
     pub(super) fn new(
-        settings: ConsumerSettings,
-        observer: Arc<dyn Observer>,
+        consumer: &Shared,
         subscription: Arc<dyn Subscription>,
         origin: Option<Origin>,
         outage: Outage,
-        published_health: watch::Sender<ConsumerHealth>,
         handler: H,
     ) -> Self {
         Self {
-            deliveries: Deliveries::new(&settings, &observer, &*subscription, handler),
-            settings,
-            observer,
+            deliveries: Deliveries::new(consumer, &*subscription, handler),
+            settings: consumer.settings.clone(),
+            observer: Arc::clone(&consumer.observer),
             subscription,
             origin,
             outage,
@@ -95,7 +95,8 @@ impl<H: Handler> Driver<H> {
             is_stale: false,
             empty_responses: 0,
             health: ConsumerHealth::NotConsuming,
-            published_health,
+            published_health: consumer.health.clone(),
+            has_call_timed_out: consumer.has_call_timed_out.subscribe(),
             receiving: FuturesUnordered::new(),
             opening: FuturesUnordered::new(),
         }
@@ -136,6 +137,7 @@ impl<H: Handler> Driver<H> {
                     }
                     Err(error) => self.outage.open_failed(&error),
                 },
+                Ok(()) = self.has_call_timed_out.changed() => {}
                 () = &mut timer, if wake_at.is_some() => {}
                 never = &mut overruns => match never {},
             }
@@ -204,6 +206,9 @@ impl<H: Handler> Driver<H> {
                 if self.subscription.has_pending_dead_letters() =>
             {
                 ConsumerHealth::SettlementsFailing
+            }
+            ConsumerHealth::Ok if *self.has_call_timed_out.borrow() => {
+                ConsumerHealth::NothingAcknowledged
             }
             health => health,
         };
@@ -275,6 +280,9 @@ impl<H: Handler> Driver<H> {
             Ok(deliveries) => deliveries,
             Err(error) => {
                 self.deliveries.tally.report.failed_receives += 1;
+                if !self.is_ending() {
+                    self.empty_responses = 0;
+                }
                 self.is_stale |= self.origin.is_some() && is_lasting(&error);
                 self.outage.receive_failed(began, &error);
                 return self.deliveries.receive_failed(max);

@@ -22,7 +22,7 @@ pub enum ConsumerHealth {
     SettlementsFailing,
     /// The handler has acknowledged none of the last 20 deliveries, or no delivery since the first
     /// attempt of a message that has now been dead-lettered, or no delivery since the circuit
-    /// breaker reached its time limit.
+    /// breaker reached its time limit or a call of a batch handler timed out.
     NothingAcknowledged,
 }
 

@@ -22,6 +22,7 @@ pub(crate) mod receive;
 mod registry;
 mod repeat;
 mod settings;
+mod shared;
 mod tally;
 mod task;
 

@@ -102,6 +102,10 @@ async fn load(kind: Kind, trouble: Trouble, has_breaker: bool) {
         if is_down || rows.iter().any(|it| trouble.bad_rows().contains(it)) {
             return Err("the insert failed".into());
         }
+        // Only a FIFO group makes good messages wait for the retries of bad ones.
+        let may_wait = is_fifo || trouble == Trouble::Outage;
+        let is_new = |row| !table.lock().unwrap().contains(row);
+        assert!(may_wait || began.elapsed() < 20 * SECOND || !rows.iter().any(is_new));
         table.lock().unwrap().extend(rows);
         Ok(())
     };

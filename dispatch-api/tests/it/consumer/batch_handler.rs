@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dispatch_api::Outgoing;
-use dispatch_api::consume::{Consumer, Received, SourceExt as _};
+use dispatch_api::consume::{Consumer, ConsumerHealth, ConsumerSettings, Received, SourceExt as _};
 use futures_util::future::BoxFuture;
 use sink_testkit::doubles::MemoryQueue;
 use tokio::time::{Instant, sleep};
 
 use super::support::SECOND;
+use crate::test_size::sized;
 
 type Inserting = BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>>;
 
@@ -79,6 +80,17 @@ impl Database {
     fn calls<T>(&self, read: impl Fn(&Call) -> T) -> Vec<T> {
         self.calls.lock().unwrap().iter().map(read).collect()
     }
+}
+
+/// Returns a consumer with the guide's settings.
+fn loader(has_breaker: bool) -> Consumer {
+    let consumer = match has_breaker {
+        true => Consumer::new(ConsumerSettings::default().with_breaker()),
+        false => Consumer::default(),
+    };
+    consumer
+        .retry_pause(30 * SECOND)
+        .handler_timeout(10 * SECOND)
 }
 
 async fn filled(queue: MemoryQueue, rows: u32) -> MemoryQueue {
@@ -156,22 +168,106 @@ async fn a_failed_call_is_halved_until_the_bad_message_is_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_many_failed_calls_only_last_attempts_are_still_tried() {
-    for (max_attempts, calls, acked, dead_lettered) in [(2, 14..15, 0, 0), (1, 40..60, 44, 20)] {
-        let (queue, db) = (
-            filled(MemoryQueue::new(), 64).await,
-            Database::rejecting(0..20, Failure::Error),
+async fn adjacent_bad_messages_cost_the_good_ones_no_attempt() {
+    for bad in [0..20, 100..120] {
+        let queue = filled(MemoryQueue::new(), 500).await;
+        let db = Database {
+            latency: Duration::from_millis(20),
+            ..Database::rejecting(bad.clone(), Failure::Error)
+        };
+
+        let running =
+            loader(true).run_batches_until(queue, 500, SECOND, db.handler(), sleep(5 * SECOND));
+        let report = running.await.unwrap();
+
+        let mut stored = db.calls(|it| it.rows.clone());
+        stored.retain(|rows| !rows.iter().any(|it| bad.contains(it)));
+        assert_eq!(
+            stored.concat(),
+            Vec::from_iter((0..bad.start).chain(bad.end..500))
         );
+        assert_eq!((report.received, report.acked), (500, 480));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_many_failed_calls_and_a_whole_timeout_only_last_attempts_are_still_tried() {
+    // Calls take a second, and a batch of 64 allows 14 failures.
+    for (max_attempts, timeout, calls, acked, dead_lettered) in [
+        (2, 5, 14..15, 0, 0),
+        (2, 30, 30..31, 0, 0),
+        (1, 5, 40..60, 44, 20),
+    ] {
+        let queue = filled(MemoryQueue::new(), 64).await;
+        let db = Database {
+            latency: SECOND,
+            ..Database::rejecting(0..20, Failure::Error)
+        };
         let limited = queue.max_attempts(max_attempts).dead_letter("dead");
-        let consumer = Consumer::default().retry_pause(30 * SECOND);
+        let consumer = Consumer::default()
+            .retry_pause(600 * SECOND)
+            .handler_timeout(timeout * SECOND);
 
         let report = consumer
-            .run_batches_until(limited, 64, SECOND, db.handler(), sleep(5 * SECOND))
+            .run_batches_until(limited, 64, SECOND, db.handler(), sleep(100 * SECOND))
             .await
             .unwrap();
 
         assert!(calls.contains(&db.calls(|_| ()).len()));
         assert_eq!((report.acked, report.dead_lettered), (acked, dead_lettered));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_causes_no_dead_letter_however_long_its_calls_take_to_fail() {
+    let (rows, max) = sized((60, 50), (600, 500));
+    for (outage, has_breaker) in [(180, false), (600, true)] {
+        for fails_after in [Duration::ZERO, 3 * SECOND, 3_600 * SECOND] {
+            let queue = filled(MemoryQueue::new(), rows).await;
+            let ends_at = Instant::now() + outage * SECOND;
+            let insert = async move |_: Vec<Received>| {
+                if Instant::now() >= ends_at {
+                    return Ok(());
+                }
+                sleep(fails_after).await;
+                Err("the database is down".into())
+            };
+
+            let limited = queue.max_attempts(5).dead_letter("dead");
+            let running = loader(has_breaker).run_batches_until(
+                limited,
+                max,
+                SECOND,
+                insert,
+                sleep(1_800 * SECOND),
+            );
+            let report = running.await.unwrap();
+
+            assert_eq!(
+                (report.acked, report.dead_lettered),
+                (rows.into(), 0),
+                "{outage} s, {fails_after:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_times_out_makes_the_consumer_unhealthy_until_the_next_success() {
+    let queue = filled(MemoryQueue::new(), 8).await;
+    let (db, consumer) = (Database::rejecting(0..1, Failure::Hang), loader(false));
+    let health = consumer.health();
+    tokio::spawn(consumer.run_batches_until(queue, 8, SECOND, db.handler(), pending::<()>()));
+
+    // The calls with 8, 4, 2 and 1 messages take ten seconds each.
+    for (seconds, expected) in [
+        (9, ConsumerHealth::Ok),
+        (2, ConsumerHealth::NothingAcknowledged),
+        (28, ConsumerHealth::NothingAcknowledged),
+        (2, ConsumerHealth::Ok),
+    ] {
+        sleep(seconds * SECOND).await;
+        assert_eq!(*health.borrow(), expected);
     }
 }
 

@@ -1,0 +1,30 @@
+//! The parts of a `Consumer` that its loop and its batch handler share.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::handler::Observer;
+use super::health::ConsumerHealth;
+use super::log::LogObserver;
+use super::settings::ConsumerSettings;
+
+pub(super) struct Shared {
+    pub(super) settings: ConsumerSettings,
+    pub(super) observer: Arc<dyn Observer>,
+    pub(super) health: watch::Sender<ConsumerHealth>,
+    /// Whether a call of the batch handler has timed out since its last success. The messages of
+    /// that call get their results only much later.
+    pub(super) has_call_timed_out: watch::Sender<bool>,
+}
+
+impl Shared {
+    pub(super) fn new(settings: ConsumerSettings) -> Self {
+        Self {
+            settings,
+            observer: Arc::new(LogObserver::new()),
+            health: watch::Sender::new(ConsumerHealth::NotConsuming),
+            has_call_timed_out: watch::Sender::new(false),
+        }
+    }
+}
