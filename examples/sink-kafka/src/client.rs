@@ -44,9 +44,13 @@ impl<T: Send + 'static> Drop for Client<T> {
 pub(crate) struct HandshakeErrors(Arc<Mutex<Option<Code>>>);
 
 impl ClientContext for HandshakeErrors {
-    fn error(&self, error: KafkaError, _: &str) {
+    fn error(&self, error: KafkaError, reason: &str) {
         let code = error.rdkafka_error_code();
-        if let Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) = code {
+        // librdkafka also reports a connection that is lost during the handshake as `Authentication`.
+        let is_dropped = reason.contains("handshake failed: Local:");
+        if let Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) = code
+            && !is_dropped
+        {
             *self.last() = code;
         }
         tracing::debug!(?code, "librdkafka reports an error");
@@ -56,6 +60,23 @@ impl ClientContext for HandshakeErrors {
 impl HandshakeErrors {
     fn last(&self) -> MutexGuard<'_, Option<Code>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the failure after a request has succeeded, so that it cannot explain a later outage.
+    pub(crate) fn clear(&self) {
+        *self.last() = None;
+    }
+
+    /// Whether an event that a consumer has just returned concerns only one connection, which
+    /// librdkafka logs and replaces by itself.
+    pub(crate) fn is_informational(&self, code: Code) -> bool {
+        match code {
+            Code::BrokerTransportFailure | Code::Resolve | Code::OperationTimedOut | Code::SSL => {
+                true
+            }
+            Code::Authentication => *self.last() != Some(code),
+            _ => false,
+        }
     }
 
     /// Returns the error for a request that no broker responded to in time.
@@ -86,7 +107,7 @@ impl HandshakeErrors {
             // The runtime is shutting down.
             Err(_) => return Err(errors::not_connected(None)),
         };
-        *self.last() = None;
+        self.clear();
         let mut known = metadata.topics().iter();
         let fault = match known.find(|known| known.name() == topic) {
             Some(found) => found.error().map(Code::from),
@@ -96,6 +117,37 @@ impl HandshakeErrors {
             Some(code) => Err(errors::failed(code, topic, false)),
             // The topic has no error, or only a temporary one such as a leader election.
             None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_consumer_skips_a_dropped_handshake_but_not_a_rejected_one() {
+        for (reason, is_skipped) in [
+            (
+                "SASL PLAIN mechanism handshake failed: Local: Broker transport failure",
+                true,
+            ),
+            (
+                "SASL PLAIN mechanism handshake failed: Broker: Unsupported SASL mechanism",
+                false,
+            ),
+            (
+                "SASL authentication error: Invalid username or password",
+                false,
+            ),
+        ] {
+            let errors = HandshakeErrors::default();
+            errors.error(KafkaError::Global(Code::Authentication), reason);
+            assert_eq!(
+                errors.is_informational(Code::Authentication),
+                is_skipped,
+                "{reason}"
+            );
         }
     }
 }

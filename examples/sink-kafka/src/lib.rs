@@ -147,7 +147,7 @@
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
-//! | `MessagesWithheld` | transient | With `until_empty`, too many records are waiting to receive more. |
+//! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable, or too many records are waiting to receive more. |
 //! | `MessagesWithheld` | retry after | With `until_empty` and `max_attempts`, a record waits in place for over a minute. A `Consumer` continues until it is handled or dead-lettered. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |

@@ -229,7 +229,10 @@ impl Producers {
             return Err(errors::timeout());
         };
         let mut code = match report {
-            Ok(Ok(delivery)) => return Ok(delivery),
+            Ok(Ok(delivery)) => {
+                self.handshake_errors.clear();
+                return Ok(delivery);
+            }
             Ok(Err((error, _))) => error.rdkafka_error_code().unwrap_or(Code::Fail),
             // The client was dropped together with its sink.
             Err(_) => Code::PurgeInflight,

@@ -77,6 +77,7 @@ impl Member {
             topic_ids_changed: Notify::new(),
             meter,
             handshake_errors: HandshakeErrors::default(),
+            may_be_disconnected: AtomicBool::new(false),
         };
 
         let mut config = settings.client.consumer(&settings.group);
@@ -123,11 +124,20 @@ impl Member {
         loop {
             self.read_committed().await?;
             let is_rewound = self.rewind_stale();
-            let message = tokio::select! {
+            let event = tokio::select! {
                 biased;
                 () = context.topic_ids_changed.notified() => continue,
                 () = tokio::time::sleep(SEEK_INTERVAL), if !is_rewound => continue,
-                received = self.consumer().recv() => received?,
+                event = self.consumer().recv() => event,
+            };
+            let message = match event {
+                Err(KafkaError::MessageConsumption(code))
+                    if context.handshake_errors.is_informational(code) =>
+                {
+                    context.may_be_disconnected.store(true, Ordering::Relaxed);
+                    continue;
+                }
+                event => event?,
             };
 
             let partition = message.partition();
@@ -282,6 +292,24 @@ impl Member {
         Ok(handshake_errors.find_topic(topic, fetch).await?)
     }
 
+    /// Checks that the leader of every assigned partition responds.
+    pub(super) async fn reach_leaders(self: &Arc<Self>) -> KafkaResult<()> {
+        let member = Arc::clone(self);
+        let read_ends = move || {
+            let mut assigned = member.consumer().assignment()?;
+            if assigned.count() == 0 {
+                return Ok(());
+            }
+            assigned.set_all_offsets(Offset::End)?;
+            let ends = member
+                .consumer()
+                .offsets_for_times(assigned, member.timeout)?;
+            ends.elements().iter().try_for_each(|it| it.error())
+        };
+        let read = tokio::task::spawn_blocking(read_ends).await;
+        read.unwrap_or(Err(KafkaError::Canceled))
+    }
+
     /// Stops fetching from all assigned partitions, including those assigned since the last call.
     pub(super) fn pause(&self) -> KafkaResult<()> {
         let context = self.consumer().context();
@@ -355,6 +383,8 @@ pub(super) struct Context {
     topic_ids_changed: Notify,
     pub(super) meter: SourceMeter,
     pub(super) handshake_errors: HandshakeErrors,
+    /// Whether a connection or a receive has failed since the brokers last responded to a lookup.
+    pub(super) may_be_disconnected: AtomicBool,
 }
 
 impl Context {
@@ -370,29 +400,29 @@ impl Context {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits the unconfirmed starting positions of partitions that are being revoked, because
-    /// their next owner may have opened later. The client rejoins only after the response.
-    fn hand_over_starts(
+    /// Commits the unconfirmed positions of partitions that are being revoked, so that their next
+    /// owner starts there. The client rejoins only after the response.
+    fn hand_over(
         &self,
         consumer: &BaseConsumer<Self>,
         revoked: &TopicPartitionList,
     ) -> KafkaResult<()> {
-        let mut starts = TopicPartitionList::new();
+        let mut positions = TopicPartitionList::new();
         for element in revoked.elements() {
             let partition = element.partition();
-            if let Some(offset) = self.offsets().never_committed(partition) {
+            if let Some(offset) = self.offsets().unconfirmed(partition) {
                 let metadata = self.topic_ids().metadata(partition);
                 let position = Position {
                     partition,
                     offset,
                     metadata,
                 };
-                position.add_to(&mut starts, element.topic())?;
+                position.add_to(&mut positions, element.topic())?;
             }
         }
-        match starts.count() {
+        match positions.count() {
             0 => Ok(()),
-            _ => consumer.commit(&starts, CommitMode::Async),
+            _ => consumer.commit(&positions, CommitMode::Async),
         }
     }
 }
@@ -418,8 +448,8 @@ impl ConsumerContext for Context {
             return;
         };
         let revoked_partitions = partitions(revoked);
-        if let Err(error) = self.hand_over_starts(consumer, revoked) {
-            tracing::warn!(error = %ErrorChain(&error), "failed to commit starting positions");
+        if let Err(error) = self.hand_over(consumer, revoked) {
+            tracing::warn!(error = %ErrorChain(&error), "failed to commit revoked partitions");
         }
 
         // A partition that is revoked while paused would still be paused when it is assigned again.

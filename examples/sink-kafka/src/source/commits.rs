@@ -39,9 +39,9 @@ impl Shared {
         })
     }
 
-    /// Repeats the commit of starting positions in the background, if it has failed.
-    pub(super) fn commit_starts(self: &Arc<Self>) -> Option<JoinHandle<()>> {
-        let place = self.context.offsets().uncommitted_start()?;
+    /// Commits the positions that the brokers have not confirmed, in the background.
+    pub(super) fn repeat_commit(self: &Arc<Self>) -> Option<JoinHandle<()>> {
+        let place = self.context.offsets().any_unconfirmed()?;
         let (shared, time_limit) = (Arc::clone(self), self.settings.client.timeout);
         let committing = async move { drop(timeout(time_limit, shared.send_commit(place)).await) };
         Some(self.runtime.spawn(committing))

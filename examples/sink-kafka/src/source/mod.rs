@@ -108,8 +108,6 @@ struct Shared {
     wait: Mutex<Duration>,
     /// Whether the caller stops once the topic is empty. Such a caller calls `limit_wait`.
     is_batch_run: AtomicBool,
-    /// Whether the last receive failed.
-    has_failed: AtomicBool,
     full_buffer_log: RateLimitedLog,
     /// Held while a commit is in flight.
     committing: Arc<tokio::sync::Mutex<()>>,
@@ -244,7 +242,6 @@ impl Source for KafkaSource {
             taking: Mutex::default(),
             wait: Mutex::new(self.settings.wait),
             is_batch_run: AtomicBool::new(false),
-            has_failed: AtomicBool::new(false),
             full_buffer_log: RateLimitedLog::new(),
             committing: Arc::default(),
         });

@@ -156,18 +156,18 @@ impl Offsets {
         (is_reset && now < std::mem::replace(&mut first.undo_until, now)).then_some(known.next)
     }
 
-    /// Returns the position of a partition for which the brokers have confirmed no offset.
-    pub(super) fn never_committed(&self, partition: i32) -> Option<i64> {
+    /// Returns the position of a partition if the brokers have not confirmed it.
+    pub(super) fn unconfirmed(&self, partition: i32) -> Option<i64> {
         let known = self.partitions.get(&partition)?;
-        (known.committed == NO_OFFSET).then_some(known.consumed)
+        (known.committed < known.consumed).then_some(known.consumed)
     }
 
-    /// Returns any starting position that the brokers have not confirmed.
-    pub(super) fn uncommitted_start(&self) -> Option<Place> {
+    /// Returns any position that the brokers have not confirmed.
+    pub(super) fn any_unconfirmed(&self) -> Option<Place> {
         let (&partition, state) = self
             .partitions
             .iter()
-            .find(|(_, it)| it.committed == NO_OFFSET)?;
+            .find(|(_, it)| it.committed < it.consumed)?;
         Some(Place {
             partition,
             offset: state.consumed,

@@ -68,16 +68,14 @@ pub(super) struct KafkaSubscription(pub(super) Arc<Shared>);
 impl Subscription for KafkaSubscription {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
         let mut received = self.0.receive(max.get()).await;
-        // librdkafka reports an outage only once, after which it looks like an empty topic. After a
-        // failure, therefore, confirm an empty result with a metadata request.
-        if received.as_ref().is_ok_and(Vec::is_empty) && self.0.has_failed.load(Ordering::Relaxed) {
-            received = self.0.find_topic().await.and(received);
+        if received.is_err() {
+            self.0
+                .context
+                .may_be_disconnected
+                .store(true, Ordering::Relaxed);
         }
-        self.0
-            .has_failed
-            .store(received.is_err(), Ordering::Relaxed);
         if received.as_ref().is_ok_and(Vec::is_empty) {
-            received = self.0.check_empty().and(received);
+            received = self.0.check_empty().await.and(received);
         }
         if self.0.is_stalled() && self.0.full_buffer_log.due().is_some() {
             tracing::warn!(source = self.0.settings.name, "{STALLED}");
@@ -126,7 +124,7 @@ impl Subscription for KafkaSubscription {
             return;
         }
         shared.context.wakeup.notify_one();
-        if let Some(committed) = shared.commit_starts() {
+        if let Some(committed) = shared.repeat_commit() {
             let _ = committed.await;
         }
 
@@ -157,11 +155,17 @@ impl Shared {
         member.clone().ok_or_else(SourceError::subscription_closed)
     }
 
+    /// Checks that a broker responds, and that it has the topic.
     async fn find_topic(&self) -> Result<(), SourceError> {
         let client = &self.settings.client;
-        self.member()?
+        let found = self
+            .member()?
             .find_topic(&client.topic, client.timeout)
-            .await
+            .await;
+        self.context
+            .may_be_disconnected
+            .store(found.is_err(), Ordering::Relaxed);
+        found
     }
 
     /// Receives up to `max` records. Cancel safe: a record stays buffered in `Offsets` until the
@@ -174,10 +178,19 @@ impl Shared {
             is_since_joined: self.context.offsets().has_joined,
         };
         loop {
-            wait = match self.thread.run(Arc::clone(self).fetch(max, wait)).await? {
-                Fetched::Due(wait) => wait,
-                Fetched::Nothing => return Ok(Vec::new()),
-            };
+            match self.thread.run(Arc::clone(self).fetch(max, wait)).await {
+                Ok(Fetched::Due(rest)) => wait = rest,
+                Ok(Fetched::Nothing) => return Ok(Vec::new()),
+                // The event may have been queued during an outage that has ended.
+                Err(error)
+                    if error.code() == "ConnectionLost" && Instant::now() < wait.joined_by =>
+                {
+                    self.find_topic().await?;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+
             let deliveries = self.take_due(max);
             if !deliveries.is_empty() || Instant::now() >= wait.until {
                 return Ok(deliveries);
@@ -195,8 +208,12 @@ impl Shared {
         waiting - ready + MAX_PREFETCHED > MAX_WAITING
     }
 
-    /// Fails an empty receive that would end a batch run too early.
-    fn check_empty(&self) -> Result<(), SourceError> {
+    /// Fails an empty receive that would hide an outage, or end a batch run too early.
+    async fn check_empty(&self) -> Result<(), SourceError> {
+        // librdkafka reports an outage only once, after which it looks like an empty topic.
+        if self.context.may_be_disconnected.load(Ordering::Relaxed) {
+            self.find_topic().await?;
+        }
         if !self.is_batch_run.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -213,7 +230,13 @@ impl Shared {
                  attempts: wait, or keep retry delays within a minute",
             ));
         }
-        Ok(())
+
+        // A steady consumer omits this check, because its backoff would delay the other partitions.
+        self.member()?.reach_leaders().await.map_err(|error| {
+            let text = "the leader of an assigned partition does not respond: check the brokers \
+                        and their advertised addresses";
+            SourceError::transient("MessagesWithheld", text).with_source(error)
+        })
     }
 
     /// Moves records from the client to the buffer until `max` are due, or until some are due and
@@ -415,7 +438,7 @@ pub(super) async fn run_idle_polls(subscription: Weak<Shared>) {
         sleep(IDLE_POLL_INTERVAL).await;
         match subscription.upgrade() {
             Some(shared) if !shared.context.offsets().is_closed => {
-                shared.commit_starts();
+                shared.repeat_commit();
                 shared.idle_poll().await;
             }
             _ => return,

@@ -35,7 +35,8 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns a source that consumes [`TOPIC`] in `group`, with the additional properties `more`.
 pub(crate) fn source(cluster: &Cluster, group: &str, more: &[(&str, i64)]) -> KafkaSource {
     let services = HostServices::new().with_claim_check(Arc::new(LargeBody));
-    let mut options = SourceOptions::new([cluster.mock.bootstrap_servers()], TOPIC, group);
+    let brokers = cluster.mock.bootstrap_servers();
+    let mut options = SourceOptions::new(brokers.split(','), TOPIC, group);
     options.wait_ms = Some(300);
     let usual = [
         ("session.timeout.ms", 4_000),

@@ -7,6 +7,7 @@
 mod blocking;
 mod compat;
 mod consuming;
+mod failover;
 mod foreign;
 mod handlers;
 mod keeping;

@@ -14,15 +14,19 @@ use sink_kafka::KafkaSink;
 
 pub(crate) const TOPIC: &str = "hooks";
 
-/// A mock cluster of one broker, which runs in this process.
+/// A mock cluster, which runs in this process.
 pub(crate) struct Cluster {
     pub(crate) mock: MockCluster<'static, DefaultProducerContext>,
 }
 
 impl Cluster {
-    /// Starts the cluster, and creates [`TOPIC`] with the given number of partitions.
+    /// Starts one broker, and creates [`TOPIC`] with the given number of partitions.
     pub(crate) fn start(partitions: i32) -> Self {
-        let mock = MockCluster::new(1).unwrap();
+        Self::with_brokers(1, partitions)
+    }
+
+    pub(crate) fn with_brokers(brokers: i32, partitions: i32) -> Self {
+        let mock = MockCluster::new(brokers).unwrap();
         mock.create_topic(TOPIC, partitions, 1).unwrap();
         Self { mock }
     }
