@@ -3,12 +3,14 @@
 //! case's name as a filter.
 //!
 //! Without `TEST_SIZE=full` or a filter, one mutant in eight runs. The cases for transport faults
-//! need sockets, so they use the mutants of [`pool`]. The suite first runs against the correct pool.
+//! need sockets, so they use the mutants of [`pool`] and [`streaming`]. The suite first runs
+//! against the correct pool.
 //!
 //! With `LAZY_POOL=1`, this test instead runs the suite against the correct pool that detects a
 //! closed connection only on use, and prints the suite's summary.
 
 mod pool;
+mod streaming;
 #[path = "shared/size.rs"]
 mod test_size;
 
@@ -23,6 +25,7 @@ use sink_testkit::conformance::{
 use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
 
 use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter};
+use self::streaming::{ResponseEnd, STALLS, StreamingAdapter};
 use self::test_size::sized;
 
 /// All cases use this seed, so that failures are reproducible.
@@ -69,6 +72,8 @@ fn run_mutants() -> ExitCode {
     for mutant in MUTANTS {
         unbroken.remove(&(mutant.case, false));
     }
+    trials.extend(streaming_trials());
+    unbroken.remove(&(STALLS, false));
     for (index, mutant) in mutants::all().enumerate() {
         let adapter = ReferenceAdapter::broken(mutant);
         let (profile, case) = found(&adapter, mutant);
@@ -127,6 +132,25 @@ fn pool_trials() -> Vec<Trial> {
         }
     }
     trials
+}
+
+/// Returns the tests of the correct streaming source and of its mutant.
+fn streaming_trials() -> [Trial; 2] {
+    let run = |end| {
+        let adapter: Arc<dyn Adapter> = Arc::new(StreamingAdapter(end));
+        let profile = adapter.profiles().remove(0);
+        let case = cases_of(&profile).into_iter().find(|it| it.id == STALLS);
+        run_case(&adapter, &profile, &case.expect("the case exists"), SEED)
+    };
+
+    [
+        Trial::test(format!("{STALLS}: the correct source passes"), move || {
+            Ok(run(ResponseEnd::Close)?)
+        }),
+        Trial::test(format!("{STALLS}: a silence ends a response"), move || {
+            is_noticed(STALLS, "the attempt", run(ResponseEnd::Silence))
+        }),
+    ]
 }
 
 /// Returns the profile in which a mutant runs, and the case that must detect it.

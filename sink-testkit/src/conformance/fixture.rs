@@ -136,7 +136,9 @@ pub trait Fixture: Send + Sync {
     }
 
     /// Returns the proxy whose address is in [`Fixture::options`]. Each fixture must have its own.
-    /// Required for [`Capability::Proxy`](super::Capability::Proxy).
+    /// Required for [`Capability::Proxy`](super::Capability::Proxy), and for
+    /// [`Capability::SourceProxy`](super::Capability::SourceProxy), with which
+    /// [`Fixture::source`] must use that address.
     fn proxy(&self) -> Option<&FaultProxy> {
         None
     }

@@ -382,6 +382,11 @@ pub enum Capability {
     /// A new group can start after the existing messages. See
     /// [`SourceOptions::starts_at_end`](super::SourceOptions::starts_at_end).
     StartAtEnd,
+
+    // The networks of sources.
+    /// A source's connections pass through [`Fixture::proxy`](super::Fixture::proxy), which stalls
+    /// their responses. Requires [`Clock::Real`].
+    SourceProxy,
 }
 
 /// The parts of a message's key.

@@ -52,7 +52,8 @@ impl Adapter for Mocked {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        let mut profiles = vec![of_sink(SINGLE), of_sink(SHARED), of_source()];
+        let source = of_source().with_capabilities([Capability::SourceProxy]);
+        let mut profiles = vec![of_sink(SINGLE), of_sink(SHARED), source];
         profiles.extend(self.has_registry_mode.then(of_registry_source));
         profiles
     }

@@ -162,6 +162,7 @@ fn of_source(mode: &str) -> Profile {
             Capability::Restart,
             Capability::Forbidden,
             Capability::Confirmed,
+            Capability::SourceProxy,
         ])
         .with_faults(Operation::Receive, [FaultKind::Row])
         .with_inapplicable_faults([FaultKind::Gone]);

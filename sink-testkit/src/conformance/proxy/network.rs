@@ -1,6 +1,7 @@
 //! The transport faults, and the state that a proxy's connections share.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub(in crate::conformance) enum TransportFault {
     SlowRead,
     /// Responses arrive at one byte per interval.
     Drip(Duration),
+    /// Responses stall for the given time whenever the given number of bytes has been forwarded.
+    Stutter(Duration, NonZeroUsize),
     /// Each connection forwards the given number of further bytes, and then stalls until the fault
     /// ends.
     Stall(Direction, usize),
@@ -79,6 +82,7 @@ impl fmt::Display for TransportFault {
             Self::Latency(delay) => write!(f, "responses are delayed by {delay:?}"),
             Self::SlowRead => f.write_str("the server reads slowly"),
             Self::Drip(interval) => write!(f, "responses arrive at one byte per {interval:?}"),
+            Self::Stutter(stall, _) => write!(f, "responses stall repeatedly for {stall:?}"),
             Self::Stall(direction, _) => write!(f, "a {direction} stalls"),
             Self::Cut(direction, _, how) => write!(f, "a connection is {how} in a {direction}"),
         }

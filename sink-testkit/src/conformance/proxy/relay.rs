@@ -13,7 +13,9 @@ use tokio::time::{sleep, timeout};
 
 use super::connect;
 use super::network::Direction::{Request, Response};
-use super::network::TransportFault::{Cut, Drip, Latency, Limit, OnAccept, SlowRead, Split, Stall};
+use super::network::TransportFault::{
+    Cut, Drip, Latency, Limit, OnAccept, SlowRead, Split, Stall, Stutter,
+};
 use super::network::{Break, Direction, Network};
 
 const CHUNK: usize = 16 * 1024;
@@ -128,7 +130,7 @@ impl Connection {
         let mut buffer = vec![0; CHUNK];
         let (mut start, mut end) = (0, 0);
         // The bytes forwarded under the current fault.
-        let mut passed = 0;
+        let mut passed: usize = 0;
 
         loop {
             if start == end {
@@ -168,6 +170,14 @@ impl Connection {
                 }
                 (Some(Drip(interval)), Response) => {
                     usize::from(timeout(interval, faults.clone().changed()).await.is_err())
+                }
+                (Some(Stutter(stall, interval)), Response) => {
+                    let since_stall = passed % interval;
+                    if passed > 0 && since_stall == 0 {
+                        self.network.traffic().hits += 1;
+                        sleep(stall).await;
+                    }
+                    interval.get() - since_stall
                 }
                 (Some(Stall(at, after)), _) if at == way && passed == after => {
                     self.network.traffic().hits += 1;

@@ -9,7 +9,7 @@ use crate::conformance::sinks::histories::{Need, not_offered};
 
 /// The capabilities that describe the fixture, with the method that provides each. All others are
 /// claims about the plugin or its broker.
-const FIXTURE_METHODS: [(Capability, &str); 15] = [
+const FIXTURE_METHODS: [(Capability, &str); 16] = [
     (Capability::Conflicts, "conflicts"),
     (Capability::CredentialSource, "sourced"),
     (Capability::Credentials, "other_credentials"),
@@ -24,6 +24,7 @@ const FIXTURE_METHODS: [(Capability, &str); 15] = [
     (Capability::Proxy, "proxy"),
     (Capability::Restart, "restart"),
     (Capability::ServerAddress, "with_userinfo"),
+    (Capability::SourceProxy, "proxy"),
     (Capability::Unreachable, "unreachable"),
 ];
 
@@ -90,7 +91,7 @@ impl Gap {
         let method = FIXTURE_METHODS.iter().find(|(it, _)| *it == capability);
         let name = match (capability, method) {
             // A fixture on a paused clock has no sockets.
-            (Capability::Proxy, _) if profile.clock == Clock::Paused => {
+            (Capability::Proxy | Capability::SourceProxy, _) if profile.clock == Clock::Paused => {
                 return Self::Unclaimed("TCP connections".to_owned());
             }
             (Capability::Forbidden, _) if profile.plugin.is_none() => "source",

@@ -5,6 +5,7 @@ mod copies;
 mod dead_letters;
 mod helpers;
 mod leases;
+mod network;
 mod order;
 mod receive;
 mod receive_faults;
@@ -22,6 +23,7 @@ use super::case::Case;
 pub(super) const CASES: &[&[Case]] = &[
     receive::CASES,
     receive_faults::CASES,
+    network::CASES,
     cancellation::CASES,
     settle::CASES,
     retry::CASES,
