@@ -239,7 +239,8 @@ impl Connection {
         silence.limit = silence.limit.max(deadline.saturating_duration_since(now));
     }
 
-    fn is_silent(&self) -> bool {
+    /// Returns whether the server has stopped responding.
+    pub(crate) fn is_silent(&self) -> bool {
         let silence = *self.silence.lock().unwrap_or_else(PoisonError::into_inner);
         silence.is_some_and(|it| {
             it.bytes_received == self.bytes_received() && it.since.elapsed() >= it.limit

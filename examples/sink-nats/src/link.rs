@@ -40,6 +40,8 @@ struct Slot {
     /// The time and error of the last failure to connect. Requests that were waiting at that time
     /// fail with the same error.
     failed: Option<(Instant, SinkError)>,
+    /// The position in the list of servers at which connecting starts, modulo its length.
+    next_server: usize,
 }
 
 impl Link {
@@ -171,14 +173,18 @@ impl Link {
         if let Some(connection) = slot.current.as_ref().filter(|current| current.is_open()) {
             return Ok(Arc::clone(connection));
         }
-        slot.current = None;
+        if slot.current.take().is_some_and(|lost| lost.is_silent()) {
+            slot.next_server += 1;
+        }
+
         if let Some((at, error)) = &slot.failed
             && *at > requested_at
         {
             return Err(error.clone());
         }
+
         // Boxed, to keep the future of every request small.
-        let connected = Box::pin(timeout_at(deadline, self.connect())).await;
+        let connected = Box::pin(timeout_at(deadline, self.connect(&mut slot.next_server))).await;
         let connected = connected.map_err(|_| connect_timeout())?.map(Arc::new);
         match &connected {
             Ok(connection) => slot.current = Some(Arc::clone(connection)),
@@ -187,13 +193,23 @@ impl Link {
         connected
     }
 
-    /// Tries the servers in order. If all fail, a configuration error takes precedence over a
+    /// Tries each server once. If all fail, a configuration error takes precedence over a
     /// transient one, because an operator has to fix it.
-    async fn connect(&self) -> Result<Connection, SinkError> {
+    async fn connect(&self, next_server: &mut usize) -> Result<Connection, SinkError> {
         let mut failed: Option<SinkError> = None;
-        for server in &self.config.servers {
-            match Connection::open(server, &self.config).await {
-                Ok(connection) => return Ok(connection),
+        let servers = &self.config.servers;
+        for _ in servers {
+            // Advance first, because a silent server can use up the caller's deadline.
+            let index = *next_server % servers.len();
+            *next_server = index + 1;
+
+            match Connection::open(&servers[index], &self.config).await {
+                Ok(connection) => {
+                    // Only by returning to this server can a source tell an unreadable message
+                    // from a failover.
+                    *next_server = index;
+                    return Ok(connection);
+                }
                 Err(error) => {
                     let earlier = failed.filter(|known| known.class() == ErrorClass::Config);
                     failed = earlier.or(Some(error));

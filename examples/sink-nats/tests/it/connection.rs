@@ -27,6 +27,16 @@ async fn the_next_server_of_the_list_is_tried_when_one_is_down() {
 }
 
 #[tokio::test]
+async fn a_silent_server_that_uses_up_the_timeout_does_not_prevent_a_failover() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = FakeServer::start(None).await;
+    let servers = [silent.local_addr().unwrap().to_string(), server.address()];
+    let sink = sink("", &json!({"servers": servers, "timeout_ms": 500}));
+
+    eventually(async || sink.deliver(&envelope(), &ctx()).await).await;
+}
+
+#[tokio::test]
 async fn a_timed_out_message_is_not_sent_by_a_later_connection() {
     let server = FakeServer::start(None).await;
     let sink = Arc::new(sink(
