@@ -31,6 +31,11 @@ const CONSUMER_EXISTS: u32 = 10148;
 
 pub(super) const STREAM_NOT_FOUND: &str = "StreamNotFound";
 
+/// The time for which a consumer must be missing before it is reported, unless the timeout is short.
+const MAX_ABSENCE: Duration = Duration::from_secs(5);
+/// The delay between two lookups of a missing consumer.
+const LOOKUP_DELAY: Duration = Duration::from_millis(100);
+
 /// The JetStream API of one consumer of one stream.
 #[derive(Debug)]
 pub(crate) struct ConsumerApi {
@@ -81,23 +86,44 @@ impl ConsumerApi {
         Ok(self.stream.get_or_init(|| stream))
     }
 
-    /// Looks up the consumer. Returns `None`, and records a deletion, if it does not exist.
+    /// Looks up the consumer. Returns `None` if it is not found.
     pub(super) async fn consumer(
         &self,
         deadline: Instant,
     ) -> Result<Option<ConsumerInfo>, SinkError> {
         let subject = format!("CONSUMER.INFO.{}", self.path());
-        let found = self
-            .request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
-            .await;
-        let is_deleted = match &found {
-            Ok(info) => info.is_none(),
-            Err(error) => error.code() == STREAM_NOT_FOUND,
-        };
-        if is_deleted {
-            self.identity.record_deletion();
+        self.request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
+            .await
+    }
+
+    /// Looks up a consumer that should exist, and waits out the brief absence that a starting server
+    /// reports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lookup fails, or if the consumer or its stream stays [missing](is_missing).
+    pub(super) async fn existing_consumer(
+        &self,
+        deadline: Instant,
+    ) -> Result<ConsumerInfo, SinkError> {
+        let max_absence = MAX_ABSENCE.min(self.settings.timeout / 2);
+        loop {
+            let error = match self.consumer(deadline).await {
+                Ok(Some(info)) => return Ok(info),
+                Ok(None) => errors::consumer_deleted(),
+                Err(error) => error,
+            };
+            if !is_missing(&error) {
+                self.identity.record_failure();
+                return Err(error);
+            }
+
+            let left = max_absence.saturating_sub(self.identity.record_missing());
+            if left.is_zero() {
+                return Err(error);
+            }
+            sleep(left.min(LOOKUP_DELAY)).await;
         }
-        found
     }
 
     /// Creates the consumer, but never changes an existing one. Returns `None` if a consumer with
@@ -186,6 +212,11 @@ impl ConsumerApi {
         margin: Duration,
         on_message: &(dyn Fn(async_nats::Message) + Send + Sync),
     ) -> Result<(), SinkError> {
+        // The messages of a recreated consumer must not be taken for those of its predecessor.
+        if !self.identity.is_found() {
+            self.existing_consumer(self.deadline()).await?;
+        }
+
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.path());
         // The server returns the available messages, or else waits for one until the pull expires.
         let request = json!({"batch": max, "no_wait": true, "expires": nanos(wait)});
@@ -212,15 +243,12 @@ impl ConsumerApi {
 
         // Some servers do not respond to a pull for a consumer that does not exist.
         if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
-            match self.consumer(self.deadline()).await {
-                Ok(None) => error = errors::consumer_deleted(),
-                Err(cause) if cause.code() == STREAM_NOT_FOUND => error = cause,
-                _ => {}
-            }
+            let found = self.existing_consumer(self.deadline()).await;
+            error = found.err().filter(is_missing).unwrap_or(error);
         }
 
-        if matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND) {
-            self.identity.record_deletion();
+        if is_missing(&error) {
+            self.identity.record_missing();
         }
         Err(error)
     }
@@ -252,13 +280,14 @@ impl ConsumerApi {
         deadline: Instant,
     ) -> Result<(), SinkError> {
         let _turn = timeout_at(deadline, self.identity.lookups.lock()).await;
-        if !self.identity.was_current_at(needed_at)
-            && let Err(error) = self.consumer(deadline).await
-            && error.code() != STREAM_NOT_FOUND
-        {
-            return Err(error);
+        if self.identity.was_current_at(needed_at) {
+            return Ok(());
         }
-        Ok(())
+
+        match self.existing_consumer(deadline).await {
+            Err(error) if is_missing(&error) => Err(errors::consumer_deleted()),
+            found => found.map(drop),
+        }
     }
 
     /// Sends an acknowledgement of the given `kind`, such as `+ACK`, and waits for the server to
@@ -280,19 +309,14 @@ impl ConsumerApi {
 
         let message = Outgoing::new(reply.subject.clone(), kind);
         match self.link.exchange(&message, Instant::now(), deadline).await {
-            Ok(Response::Payload(_)) => return Ok(()),
-            Ok(Response::NoResponders) => {}
-            Err(error) => return Err(with_denied_subject(error, "$JS.ACK.>")),
+            Ok(Response::Payload(_)) => Ok(()),
+            Ok(Response::NoResponders) => Err(errors::not_stored(
+                errors::CONSUMER_UNAVAILABLE,
+                "the consumer is not accepting acknowledgements: it was deleted, or a leader \
+                 election is in progress",
+            )),
+            Err(error) => Err(with_denied_subject(error, "$JS.ACK.>")),
         }
-
-        // Look up the consumer. If it no longer exists, the lookup records the deletion. The next
-        // attempt then fails with a `Config` error, which ends the retries.
-        let _ = Box::pin(self.consumer(deadline)).await;
-        Err(errors::not_stored(
-            errors::CONSUMER_UNAVAILABLE,
-            "the consumer is not accepting acknowledgements: it was deleted, or a leader election \
-             is in progress",
-        ))
     }
 
     /// Publishes a message, and returns when a stream has stored it.
@@ -368,6 +392,11 @@ impl ConsumerApi {
         };
         SinkError::config(code, text).with_status(api_error.code)
     }
+}
+
+/// Returns whether the error means that the consumer or its stream was not found.
+pub(super) fn is_missing(error: &SinkError) -> bool {
+    matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND)
 }
 
 /// Adds the denied subject to the text of a `PermissionDenied` error. The sink omits its subject

@@ -165,8 +165,7 @@ impl Shared {
     /// any other run, other subscribers may simply be busy.
     async fn confirm_empty(&self, is_replaying: bool) -> Result<Polled, SinkError> {
         static WITHHELD: RateLimitedLog = RateLimitedLog::new();
-        let info = self.api.consumer(self.api.deadline()).await?;
-        let mut info = info.ok_or_else(errors::consumer_deleted)?;
+        let mut info = self.api.existing_consumer(self.api.deadline()).await?;
         info.num_pending = info.num_pending.max(is_replaying.into());
         let (limit, withheld) = (info.config.max_ack_pending.unwrap_or(0), info.num_pending);
         if withheld == 0 {
