@@ -15,8 +15,9 @@ use async_nats::{
 use dispatch_api::SinkError;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
 use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::errors::{self, not_stored, unknown};
 use crate::inbox::{Inbox, Response};
@@ -30,10 +31,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// of its requests are.
 const MIN_SILENCE: Duration = Duration::from_secs(2);
 
-/// The time that a pull waits for another message after it has received one. The server does not
-/// end a pull when it withholds messages at `max_ack_pending`.
-const PULL_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
-
 /// The number of denials that are buffered for requests in flight. A request that lags
 /// further behind may miss its denial and time out.
 const MAX_BUFFERED_DENIALS: usize = 256;
@@ -43,6 +40,10 @@ const MAX_BUFFERED_DENIALS: usize = 256;
 /// A connection never reconnects, because the client would then send queued messages whose callers
 /// have already received an error. The link opens a new connection instead.
 pub(crate) struct Connection {
+    /// Identifies the server's process, so it changes with a restart.
+    pub(crate) server_id: String,
+    /// Whether the server can omit the status of a pull that expires just as a message becomes due.
+    pub(crate) omits_expiries: bool,
     client: Client,
     inbox: Inbox,
     denials: Arc<Denials>,
@@ -164,7 +165,11 @@ impl Connection {
             not_stored("ConnectFailed", "the connection closed after the handshake")
                 .with_source(error)
         })?;
+
+        let info = client.server_info();
         Ok(Self {
+            server_id: info.server_id,
+            omits_expiries: omits_expiries(&info.version),
             client,
             inbox,
             denials,
@@ -210,7 +215,7 @@ impl Connection {
             }
         };
         let result = self
-            .run_exchange(&message.subject, deadline, pin!(exchange))
+            .run_exchange(&message.subject, Some(deadline), pin!(exchange))
             .await;
 
         if result.is_err() && self.is_silent() {
@@ -248,8 +253,8 @@ impl Connection {
     }
 
     /// Sends a pull request and passes each message to `on_message` as it arrives. Returns after
-    /// `max` messages, when a status ends the pull, or when no further message follows within
-    /// [`PULL_IDLE_TIMEOUT`].
+    /// `max` messages, or when a status ends the pull. The first reply must arrive by `deadline`,
+    /// and each later one within `max_gap` of the last message.
     ///
     /// # Errors
     ///
@@ -258,7 +263,8 @@ impl Connection {
         &self,
         message: &Outgoing,
         max: usize,
-        deadline: Instant,
+        mut deadline: Instant,
+        max_gap: Duration,
         on_message: &(dyn Fn(Message) + Send + Sync),
     ) -> Result<(), Failure> {
         let pulling = async {
@@ -270,39 +276,23 @@ impl Connection {
                 sent.await.ok()?;
                 Some(replies)
             };
-            let Some(mut replies) = subscribe_and_send.await else {
+            let sent = timeout_at(deadline, subscribe_and_send).await;
+            let Some(mut replies) = sent.map_err(|_| timed_out())? else {
                 return Err(self.not_sent());
             };
 
             let mut left = max;
-            let mut is_draining = false;
             while left > 0 {
-                let reply = match left < max && !is_draining {
-                    false => replies.next().await,
-                    true => match timeout(PULL_IDLE_TIMEOUT, replies.next()).await {
-                        Ok(reply) => reply,
-                        Err(_) => {
-                            // Draining unsubscribes, and ends the stream after the messages that
-                            // the server has already sent.
-                            is_draining = replies.drain().await.is_ok();
-                            continue;
-                        }
-                    },
-                };
-
-                let Some(message) = reply else {
-                    if is_draining {
-                        break;
-                    }
+                let reply = timeout_at(deadline, replies.next()).await;
+                let Some(message) = reply.map_err(|_| timed_out())? else {
                     self.is_closed.store(true, Ordering::Release);
-                    let text = "the connection closed during the receive: if this recurs after \
-                                every ack wait, delete any message whose headers are not UTF-8";
-                    return Err(unknown("ConnectionLost", text).into());
+                    return Err(errors::pull_lost().into());
                 };
 
                 match message.status {
                     None | Some(StatusCode::OK) => {
                         left -= 1;
+                        deadline = Instant::now() + max_gap;
                         on_message(message);
                     }
                     Some(StatusCode::IDLE_HEARTBEAT) => {}
@@ -315,7 +305,7 @@ impl Connection {
             }
             Ok(())
         };
-        self.run_exchange(&message.subject, deadline, pin!(pulling))
+        self.run_exchange(&message.subject, None, pin!(pulling))
             .await
     }
 
@@ -323,7 +313,7 @@ impl Connection {
     async fn run_exchange<T>(
         &self,
         subject: &str,
-        deadline: Instant,
+        deadline: Option<Instant>,
         exchange: Pin<&mut impl Future<Output = Result<T, Failure>>>,
     ) -> Result<T, Failure> {
         // Subscribe before the message is sent, so that its denial cannot be missed.
@@ -335,7 +325,7 @@ impl Connection {
             biased;
             ended = exchange => ended,
             error = wait_for_denial(&mut denials, subject) => Err(error.into()),
-            () = sleep_until(deadline) => Err(unknown("Timeout", "timed out waiting for a response").into()),
+            Some(()) = OptionFuture::from(deadline.map(sleep_until)) => Err(timed_out().into()),
         }
     }
 
@@ -391,6 +381,16 @@ impl Denials {
             let _ = self.reported.send(Denial::Inbox);
         }
     }
+}
+
+/// Servers report every expiry since version 2.9.16.
+fn omits_expiries(version: &str) -> bool {
+    let patch = version.strip_prefix("2.9.").map(str::parse::<u32>);
+    matches!(patch, Some(Ok(..16)))
+}
+
+fn timed_out() -> SinkError {
+    unknown("Timeout", "timed out waiting for a response")
 }
 
 /// Completes when the server denies publishing to `own_subject` or subscribing to replies.

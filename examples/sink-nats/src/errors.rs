@@ -204,6 +204,13 @@ pub(crate) fn pull_rejected(status: u16, description: &str) -> SinkError {
     error.with_status(status)
 }
 
+/// Returns the error for a pull whose connection closed.
+pub(crate) fn pull_lost() -> SinkError {
+    let text = "the connection closed during the receive: if this recurs after every ack wait, \
+                delete any message with an invalid subject or header";
+    unknown("ConnectionLost", text)
+}
+
 /// The error code for a consumer that currently does not respond.
 pub(crate) const CONSUMER_UNAVAILABLE: &str = "ConsumerUnavailable";
 

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_nats::Message;
 use bytes::Bytes;
 use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::plugin::{Fingerprint, HostServices};
@@ -126,29 +125,29 @@ impl Link {
         Err(connections_lost())
     }
 
-    /// Sends a pull request and passes up to `max` messages to `on_message` as they arrive. See
-    /// [`Connection::pull`]. This must be called on the link's thread.
+    /// Runs an operation that need not stay in order with other requests. `deadline` limits only
+    /// connecting. This must be called on the link's thread.
     ///
     /// # Errors
     ///
-    /// Fails if connecting or the pull fails. Messages that were already passed to `on_message`
-    /// remain valid.
-    pub(crate) async fn pull(
+    /// Fails if connecting or the operation fails.
+    pub(crate) async fn with_connection<T, F>(
         &self,
-        message: &Outgoing,
-        max: usize,
         deadline: Instant,
-        on_message: &(dyn Fn(Message) + Send + Sync),
-    ) -> Result<(), SinkError> {
+        operation: impl Fn(Arc<Connection>) -> F,
+    ) -> Result<T, SinkError>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
         for _ in 0..MAX_SEND_ATTEMPTS {
             let requested_at = Instant::now();
             let mut slot = self.lock(deadline).await?;
             let connection = self.connection(&mut slot, requested_at, deadline).await?;
             drop(slot);
-            match connection.pull(message, max, deadline, on_message).await {
+            match operation(connection).await {
                 Err(Failure::NotSent) => {}
                 Err(Failure::Error(error)) => return Err(error),
-                Ok(()) => return Ok(()),
+                Ok(output) => return Ok(output),
             }
         }
         Err(connections_lost())

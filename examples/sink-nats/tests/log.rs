@@ -12,10 +12,14 @@ mod support;
 #[path = "../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
 
+use std::num::NonZeroUsize;
 use std::sync::Mutex;
 
 use dispatch_api::Sink as _;
+use dispatch_api::consume::SourceExt as _;
+use dispatch_api::plugin::HostServices;
 use serde_json::json;
+use sink_nats::NatsSource;
 
 use crate::support::server::NatsServer;
 use crate::support::{ctx, envelope_of, sink};
@@ -25,9 +29,27 @@ const PAYLOAD: &str = "canaryPayload";
 /// The start of the payload in base64.
 const ENCODED: &str = "Y2FuYXJ5UGF5bG9hZ";
 
+/// Lets the only attempt of the stream's message expire, and waits for its dead letter.
+async fn dead_letter_on_arrival(server: &NatsServer) {
+    let options = json!({
+        "servers": [server.address()], "stream": "HOOKS", "durable": "worker",
+        "filter_subject": "hooks.acme", "ack_wait_ms": 200, "wait_ms": 300,
+    });
+    let source = NatsSource::from_options(&options, &HostServices::new()).unwrap();
+    let source = source.max_attempts(1).dead_letter("hooks.dead");
+    let subscription = source.open().await.unwrap();
+    let stream = server.jetstream().await.get_stream("HOOKS").await.unwrap();
+
+    wait::eventually(async || {
+        drop(subscription.receive(NonZeroUsize::MIN).await);
+        stream.get_raw_message(2).await
+    })
+    .await;
+}
+
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn the_connection_logs_no_credential_and_no_payload() {
+async fn the_log_names_an_unhandled_dead_letter_but_no_credential_and_no_payload() {
     let server = NatsServer::start(&format!(
         r#"authorization {{ users: [{{ user: "u", password: "{SECRET}" }}] }}
         no_auth_user: "u""#
@@ -53,9 +75,19 @@ async fn the_connection_logs_no_credential_and_no_payload() {
         assert_eq!(result.is_ok(), is_stored, "{result:?}");
     }
 
+    dead_letter_on_arrival(&server).await;
+
     let log = std::fs::read_to_string(log.path()).unwrap();
     assert!(log.contains(" sink-nats "), "{log}");
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("HOOKS/1");
+    assert!(log.lines().any(is_warning), "no warning names the message");
+
+    // The client traces the messages that it receives, as the crate's documentation warns.
+    let is_traced_delivery = |line: &&str| {
+        line.contains("TRACE") && line.contains("async_nats") && line.contains("$JS.ACK.")
+    };
     for forbidden in [SECRET, PAYLOAD, ENCODED] {
-        assert_eq!(log.lines().find(|line| line.contains(forbidden)), None);
+        let mut lines = log.lines().filter(|line| !is_traced_delivery(line));
+        assert_eq!(lines.find(|line| line.contains(forbidden)), None);
     }
 }

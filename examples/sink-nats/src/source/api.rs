@@ -31,7 +31,7 @@ const CONSUMER_EXISTS: u32 = 10148;
 
 pub(super) const STREAM_NOT_FOUND: &str = "StreamNotFound";
 
-/// The time for which a consumer must be missing before it is reported, unless the timeout is short.
+/// How long a consumer must be missing before it is reported, unless the timeout is short.
 const MAX_ABSENCE: Duration = Duration::from_secs(5);
 /// The delay between two lookups of a missing consumer.
 const LOOKUP_DELAY: Duration = Duration::from_millis(100);
@@ -73,7 +73,7 @@ impl ConsumerApi {
     }
 
     /// Returns `<stream>.<durable>`, which names the consumer in API subjects.
-    fn path(&self) -> String {
+    pub(super) fn path(&self) -> String {
         format!("{}.{}", self.settings.stream, self.settings.durable)
     }
 
@@ -96,8 +96,8 @@ impl ConsumerApi {
             .await
     }
 
-    /// Looks up a consumer that should exist, and waits out the brief absence that a starting server
-    /// reports.
+    /// Looks up a consumer that should exist, and waits out the brief absence that a starting
+    /// server reports.
     ///
     /// # Errors
     ///
@@ -201,56 +201,6 @@ impl ConsumerApi {
         let streams: Option<_> =
             serde_json::from_value(found["streams"].take()).map_err(unexpected)?;
         Ok(streams.unwrap_or_default())
-    }
-
-    /// Pulls up to `max` messages, and passes each to `on_message` as it arrives. The server has
-    /// `margin` to report that the pull has expired.
-    pub(super) async fn pull(
-        &self,
-        max: usize,
-        wait: Duration,
-        margin: Duration,
-        on_message: &(dyn Fn(async_nats::Message) + Send + Sync),
-    ) -> Result<(), SinkError> {
-        // The messages of a recreated consumer must not be taken for those of its predecessor.
-        if !self.identity.is_found() {
-            self.existing_consumer(self.deadline()).await?;
-        }
-
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.path());
-        // The server returns the available messages, or else waits for one until the pull expires.
-        let request = json!({"batch": max, "no_wait": true, "expires": nanos(wait)});
-        let message = Outgoing::new(subject, request.to_string());
-        let deadline = self.deadline() + wait;
-
-        // Older servers do not report the expiry of a pull if a message becomes due at that moment.
-        // The pull therefore also counts as ended once its expiry has passed and the consumer is
-        // found to exist.
-        let has_expired = async {
-            sleep(wait + margin).await;
-            matches!(self.consumer(deadline).await, Ok(Some(_)))
-        };
-        let pulled = tokio::select! {
-            biased;
-            pulled = self.link.pull(&message, max, deadline, on_message) => pulled,
-            true = has_expired => Ok(()),
-        };
-
-        let mut error = match pulled {
-            Ok(()) => return Ok(()),
-            Err(error) => with_denied_subject(error, &message.subject),
-        };
-
-        // Some servers do not respond to a pull for a consumer that does not exist.
-        if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
-            let found = self.existing_consumer(self.deadline()).await;
-            error = found.err().filter(is_missing).unwrap_or(error);
-        }
-
-        if is_missing(&error) {
-            self.identity.record_missing();
-        }
-        Err(error)
     }
 
     /// Settles a message, unless its consumer has been replaced.
@@ -402,7 +352,7 @@ pub(super) fn is_missing(error: &SinkError) -> bool {
 /// Adds the denied subject to the text of a `PermissionDenied` error. The sink omits its subject
 /// from errors because that subject can name a tenant. The subjects that the source publishes to
 /// name no tenant, so they are safe to show.
-fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
+pub(super) fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
     match (error.class(), error.code()) {
         (ErrorClass::Config, "PermissionDenied") => SinkError::config(
             "PermissionDenied",

@@ -61,15 +61,13 @@ pub(super) fn check_consumer(
         format!("has a max_ack_pending of {has}, which differs from the option")
     } else {
         // 0 means no limit.
-        let batch_limit = found.max_batch.filter(|max| *max > 0);
-        let batch_limit = batch_limit.and_then(|max| usize::try_from(max).ok());
         let wait_limit = found.max_expires.filter(|max| *max > 0);
         let wait_limit = wait_limit.map_or(config.wait, Duration::from_nanos);
         return Ok(Durable {
             ack_wait,
             wait: wait_limit.min(config.wait),
-            max_batch: batch_limit.unwrap_or(MAX_BATCH).min(MAX_BATCH),
-            replays: found.replay_policy == "original",
+            max_batch: max_batch(found),
+            replays: found.replays(),
         });
     };
 
@@ -81,4 +79,22 @@ pub(super) fn check_consumer(
             config.durable, config.stream
         ),
     ))
+}
+
+fn max_batch(config: &ConsumerConfig) -> usize {
+    // The server assigns a message to a pull before it waits to replay it, and only a pull for one
+    // message stays open for long.
+    if config.replays() {
+        return 1;
+    }
+
+    // A pull for more than `max_ack_pending` would always wait for its expiry.
+    let limits = [
+        config.max_batch.and_then(|max| usize::try_from(max).ok()),
+        config
+            .max_ack_pending
+            .and_then(|max| usize::try_from(max).ok()),
+    ];
+    let limits = limits.into_iter().flatten().filter(|max| *max > 0);
+    limits.fold(MAX_BATCH, usize::min)
 }

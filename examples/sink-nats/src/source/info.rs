@@ -46,6 +46,11 @@ impl ConsumerConfig {
             .collect()
     }
 
+    /// Returns whether the server repeats the original intervals between messages.
+    pub(super) fn replays(&self) -> bool {
+        self.replay_policy == "original"
+    }
+
     /// Returns whether the consumer delivers its stream's messages of `subject`.
     pub(super) fn reads(&self, subject: &str) -> bool {
         let filters = self.filters();

@@ -10,6 +10,7 @@ mod identity;
 mod info;
 mod lease;
 mod origin;
+mod pull;
 mod receive;
 mod warnings;
 
@@ -29,6 +30,7 @@ use self::checkpoint::Checkpoint;
 use self::dead_letter::DeadLetter;
 use self::identity::Identity;
 use self::lease::Leases;
+use self::pull::Puller;
 use self::receive::{NatsSubscription, Shared};
 use crate::link::Link;
 use crate::options::SourceOptions;
@@ -183,6 +185,7 @@ impl Source for NatsSource {
                 durable.ack_wait,
                 self.link.thread.handle()?,
             ),
+            puller: Puller::new(Arc::clone(&api), &durable),
             api,
             dead_letter: dead_letter.map(Arc::new),
             durable,

@@ -21,14 +21,8 @@ use super::durable::Durable;
 use super::info::ConsumerInfo;
 use super::lease::Leases;
 use super::origin::Origin;
+use super::pull::Puller;
 use crate::errors;
-
-/// The time after a pull's expiry at which the source stops waiting for its status and looks up the
-/// consumer.
-const EXPIRY_MARGIN: Duration = Duration::from_millis(100);
-
-/// The margin where a missing status shows a withheld message. It must exceed a round trip.
-const REPLAY_MARGIN: Duration = Duration::from_secs(1);
 
 /// An open subscription to a durable consumer.
 #[derive(Debug)]
@@ -59,6 +53,7 @@ pub(super) struct Shared {
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) durable: Durable,
     pub(super) leases: Arc<Leases>,
+    pub(super) puller: Puller,
     /// Every delivery in flight holds a clone of this `Arc`, so its reference count shows whether
     /// the subscription has unsettled deliveries.
     pub(super) in_flight: Arc<()>,
@@ -104,7 +99,7 @@ impl Subscription for NatsSubscription {
 }
 
 impl Shared {
-    /// Makes one pull request.
+    /// Receives up to `max` messages, and dead-letters those that have no attempt left.
     async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let max = max.min(self.durable.max_batch);
         let arrived = Mutex::new(Vec::new());
@@ -115,19 +110,15 @@ impl Shared {
             }
         };
 
-        // While the server waits to replay a message, it counts that message nowhere. The only sign
-        // is that it does not report the expiry of pulls.
-        let awaits_replay = self.durable.replays && self.is_batch_run.load(Ordering::Relaxed);
-        let margin = match awaits_replay {
-            true => REPLAY_MARGIN.min(self.api.settings.timeout / 2),
-            false => EXPIRY_MARGIN,
-        };
         let began = Instant::now();
-        let mut pulled = self.api.pull(max, wait, margin, &on_message).await;
-        let is_replaying = awaits_replay && began.elapsed() >= wait + margin;
+        let mut pulled = self.puller.pull(max, wait, &on_message).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
 
         if pulled.is_ok() && arrived.is_empty() {
+            let is_replaying = self.is_batch_run.load(Ordering::Relaxed)
+                && self
+                    .puller
+                    .shows_replay(began.elapsed().saturating_sub(wait));
             match self.confirm_empty(is_replaying).await {
                 Ok(polled) => return Ok(polled),
                 Err(error) => pulled = Err(error),
@@ -225,17 +216,28 @@ impl Shared {
     /// Dead-letters a message that has exceeded `max_attempts`. If that fails, the server
     /// redelivers the message after its lease expires, and the move is retried.
     async fn move_to_dead_letter(&self, delivery: &NatsDelivery) {
+        static MOVED: RateLimitedLog = RateLimitedLog::new();
         static NOT_MOVED: RateLimitedLog = RateLimitedLog::new();
         self.api.meter.received(1, "MaxAttemptsExceeded");
-        if let Err(error) = delivery.move_to_dead_letter().await
-            && let Some(count) = NOT_MOVED.due()
-        {
+
+        if let Err(error) = delivery.move_to_dead_letter().await {
+            if let Some(count) = NOT_MOVED.due() {
+                tracing::warn!(
+                    source = self.api.settings.name,
+                    message_id = delivery.received.id(),
+                    error = %ErrorChain(&error),
+                    count,
+                    "cannot move a message to the dead-letter subject; retrying when it is \
+                     redelivered"
+                );
+            }
+        } else if let Some(count) = MOVED.due() {
             tracing::warn!(
                 source = self.api.settings.name,
                 message_id = delivery.received.id(),
-                error = %ErrorChain(&error),
                 count,
-                "cannot move a message to the dead-letter subject; retrying when it is redelivered"
+                "dead-lettered a message whose last attempt was not settled; it may not have \
+                 reached a handler"
             );
         }
     }

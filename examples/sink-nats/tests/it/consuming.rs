@@ -31,7 +31,7 @@ fn source(server: &NatsServer, change: impl FnOnce(&mut SourceOptions)) -> NatsS
 }
 
 /// Opens a [`source`] with an empty subscription plan.
-async fn open(
+pub(crate) async fn open(
     server: &NatsServer,
     change: impl FnOnce(&mut SourceOptions),
 ) -> Result<Arc<dyn Subscription>, SourceError> {
@@ -39,7 +39,7 @@ async fn open(
     source.open(&SubscriptionPlan::new()).await
 }
 
-async fn publish(server: &NatsServer, body: &'static str) {
+pub(crate) async fn publish(server: &NatsServer, body: &'static str) {
     publish_to(server, "hooks.acme", body).await;
 }
 
@@ -49,12 +49,12 @@ async fn publish_to(server: &NatsServer, subject: &'static str, body: &'static s
     stored.await.unwrap();
 }
 
-fn at_most(max: usize) -> NonZeroUsize {
+pub(crate) fn at_most(max: usize) -> NonZeroUsize {
     NonZeroUsize::new(max).unwrap()
 }
 
 /// Waits for the next delivery, and panics if none arrives.
-async fn next(subscription: &Arc<dyn Subscription>) -> Box<dyn Delivery> {
+pub(crate) async fn next(subscription: &Arc<dyn Subscription>) -> Box<dyn Delivery> {
     soon(async {
         loop {
             if let Some(delivery) = subscription.receive(at_most(1)).await.unwrap().pop() {
@@ -91,7 +91,7 @@ fn filtered() -> pull::Config {
 }
 
 /// Returns the consumer's numbers of undelivered messages and of delivered but unsettled messages.
-async fn pending_counts(server: &NatsServer) -> (u64, usize) {
+pub(crate) async fn pending_counts(server: &NatsServer) -> (u64, usize) {
     let stream = server.jetstream().await.get_stream("HOOKS").await.unwrap();
     let mut consumer: PullConsumer = stream.get_consumer("worker").await.unwrap();
     let info = consumer.info().await.unwrap();
@@ -115,8 +115,9 @@ async fn a_receive_returns_early_at_max_ack_pending() {
         options.wait_ms = Some(20_000);
     });
     let subscription = bounded.await.unwrap();
+    let mut received = vec![next(&subscription).await];
     let began = Instant::now();
-    let received = subscription.receive(at_most(10)).await.unwrap();
+    received.extend(subscription.receive(at_most(10)).await.unwrap());
     assert_eq!(received.len(), 2);
     let took = began.elapsed();
     assert!(took < Duration::from_secs(10), "{took:?}");

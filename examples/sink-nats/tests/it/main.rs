@@ -17,10 +17,12 @@ mod consuming;
 mod fake;
 mod fan_out;
 mod handlers;
+mod interruptions;
 mod permissions;
 mod pipelining;
 mod plugin;
 mod refusals;
+mod relay;
 mod settings;
 mod support;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]

@@ -1,0 +1,259 @@
+//! Pull requests. The server counts an attempt for every message that it sends, so the source
+//! listens to each pull until the server has ended it.
+
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_nats::Message;
+use dispatch_api::SinkError;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::api::{ConsumerApi, is_missing, nanos, with_denied_subject};
+use super::durable::Durable;
+use crate::connection::{Connection, Failure};
+use crate::errors;
+use crate::outgoing::Outgoing;
+
+/// The expiry of a pull for several messages. At `max_ack_pending`, the server keeps a partly
+/// filled pull open until it expires, which delays the messages that it already has.
+const BATCH_EXPIRY: Duration = Duration::from_millis(50);
+
+/// The delay before each lookup that follows the expiry of a pull, unless the timeout is short. In
+/// a cluster, a lookup can overtake messages that wait for replication.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
+
+type OnMessage<'a> = &'a (dyn Fn(Message) + Send + Sync);
+
+/// The size of a subscription's pulls. The client closes its connection at a message that it cannot
+/// parse, and each time, the rest of that pull loses an attempt.
+#[derive(Debug)]
+enum Mode {
+    Batches,
+    /// A pull was lost. If the next one reaches the same server, a message may have been the cause.
+    Lost {
+        server_id: String,
+    },
+    /// Each pull takes one message, until an unreadable one would have been redelivered.
+    Singles {
+        since: Instant,
+    },
+}
+
+/// Makes the pulls of one subscription.
+#[derive(Debug)]
+pub(super) struct Puller {
+    api: Arc<ConsumerApi>,
+    subject: String,
+    ack_wait: Duration,
+    replays: bool,
+    mode: Mutex<Mode>,
+}
+
+impl Puller {
+    pub(super) fn new(api: Arc<ConsumerApi>, durable: &Durable) -> Self {
+        Self {
+            subject: format!("$JS.API.CONSUMER.MSG.NEXT.{}", api.path()),
+            api,
+            ack_wait: durable.ack_wait,
+            replays: durable.replays,
+            mode: Mutex::new(Mode::Batches),
+        }
+    }
+
+    /// Pulls up to `max` available messages, or else waits up to `wait` for one. Passes each to
+    /// `on_message` as it arrives. This must be called on the link's thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the pull fails. Messages that were already passed to `on_message`
+    /// remain valid.
+    pub(super) async fn pull(
+        &self,
+        max: usize,
+        wait: Duration,
+        on_message: OnMessage<'_>,
+    ) -> Result<(), SinkError> {
+        // The messages of a recreated consumer must not be taken for those of its predecessor.
+        let api = &*self.api;
+        if !api.identity.is_found() {
+            api.existing_consumer(api.deadline()).await?;
+        }
+
+        let deadline = api.deadline() + wait;
+        let pull = |connection| self.pull_on(connection, max, wait, deadline, on_message);
+        let mut error = match api.link.with_connection(deadline, pull).await {
+            Ok(()) => return Ok(()),
+            Err(error) => with_denied_subject(error, &self.subject),
+        };
+
+        // Some servers do not respond to a pull for a consumer that does not exist.
+        if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
+            let found = api.existing_consumer(api.deadline()).await;
+            error = found.err().filter(is_missing).unwrap_or(error);
+        }
+
+        if is_missing(&error) {
+            api.identity.record_missing();
+        }
+        Err(error)
+    }
+
+    async fn pull_on(
+        &self,
+        connection: Arc<Connection>,
+        max: usize,
+        mut wait: Duration,
+        deadline: Instant,
+        on_message: OnMessage<'_>,
+    ) -> Result<(), Failure> {
+        let allows_batch = self
+            .mode()
+            .allows_batch(&connection.server_id, self.ack_wait);
+        if allows_batch && max > 1 {
+            let (began, expiry) = (Instant::now(), wait.min(BATCH_EXPIRY));
+            let has_messages = AtomicBool::new(false);
+            let on_message = flagging(&has_messages, on_message);
+            self.request(&connection, max, expiry, deadline, &on_message)
+                .await?;
+
+            wait = wait.saturating_sub(began.elapsed());
+            if has_messages.load(Ordering::Relaxed) || wait.is_zero() {
+                return Ok(());
+            }
+        }
+
+        self.request(&connection, 1, wait, deadline, on_message)
+            .await
+    }
+
+    /// Makes one pull request, whose first reply must arrive by `deadline`.
+    async fn request(
+        &self,
+        connection: &Connection,
+        max: usize,
+        expiry: Duration,
+        deadline: Instant,
+        on_message: OnMessage<'_>,
+    ) -> Result<(), Failure> {
+        // The server returns the available messages, or else waits for one until the pull expires.
+        let request = json!({"batch": max, "no_wait": true, "expires": nanos(expiry)});
+        let message = Outgoing::new(self.subject.as_str(), request.to_string());
+        let has_progressed = AtomicBool::new(false);
+        let on_message = flagging(&has_progressed, on_message);
+        let max_gap = self.api.settings.timeout;
+
+        let ended = tokio::select! {
+            biased;
+            pulled = connection.pull(&message, max, deadline, max_gap, &on_message) => pulled,
+            expired = self.confirm_expiry(connection, expiry, &has_progressed) => {
+                expired.map_err(Failure::from)
+            }
+        };
+
+        if matches!(&ended, Err(Failure::Error(error)) if error.code() == "ConnectionLost") {
+            let server_id = connection.server_id.clone();
+            *self.mode() = Mode::Lost { server_id };
+        }
+        ended
+    }
+
+    /// Completes when a pull has expired and none of its messages is in flight.
+    ///
+    /// Time alone cannot show that on a slow link, so it takes two lookups without a message. The
+    /// first shows that the pull has reached the server, and the response to the second arrives
+    /// behind the messages that the server then sent.
+    async fn confirm_expiry(
+        &self,
+        connection: &Connection,
+        expiry: Duration,
+        has_progressed: &AtomicBool,
+    ) -> Result<(), SinkError> {
+        let margin = self.margin();
+        let (first, interval) = match connection.omits_expiries && !self.replays {
+            // A message is pending when such a server omits a status, so the lookups come early.
+            true if expiry == BATCH_EXPIRY => (BATCH_EXPIRY / 2, BATCH_EXPIRY),
+            true => (expiry + BATCH_EXPIRY, BATCH_EXPIRY),
+            false => (expiry + margin, margin),
+        };
+
+        let (mut delay, mut quiet_lookups) = (first, 0);
+        while quiet_lookups < 2 {
+            sleep(mem::replace(&mut delay, interval)).await;
+            if has_progressed.swap(false, Ordering::Relaxed) {
+                quiet_lookups = 0;
+                continue;
+            }
+
+            // Boxed, because few pulls get this far.
+            let found = Box::pin(self.api.existing_consumer(self.api.deadline())).await;
+            quiet_lookups = match found {
+                _ if has_progressed.load(Ordering::Relaxed) => 0,
+                _ if !connection.is_open() => return Err(errors::pull_lost()),
+                Ok(_) => quiet_lookups + 1,
+                Err(error) if is_missing(&error) => return Err(error),
+                Err(_) => 0,
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns whether an empty pull that ended this long after its expiry shows a pending replay.
+    ///
+    /// While the server waits to replay a message, it counts that message nowhere. The only sign is
+    /// that it reports no expiry before a lookup.
+    pub(super) fn shows_replay(&self, overdue: Duration) -> bool {
+        self.replays && overdue >= self.margin()
+    }
+
+    fn margin(&self) -> Duration {
+        EXPIRY_MARGIN.min(self.api.settings.timeout / 4)
+    }
+
+    fn mode(&self) -> MutexGuard<'_, Mode> {
+        self.mode.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Mode {
+    /// Updates the mode for a pull from `server`, and returns whether it may take several messages.
+    fn allows_batch(&mut self, server: &str, ack_wait: Duration) -> bool {
+        match self {
+            // The period starts only now, so that the caller's backoff cannot use it up.
+            Self::Lost { server_id } if server_id == server => {
+                *self = Self::Singles {
+                    since: Instant::now(),
+                };
+            }
+            Self::Singles { since } if since.elapsed() / 2 < ack_wait => {}
+            _ => *self = Self::Batches,
+        }
+        matches!(self, Self::Batches)
+    }
+}
+
+/// Returns a callback that sets `flag`, and passes its message on.
+fn flagging(flag: &AtomicBool, on_message: OnMessage<'_>) -> impl Fn(Message) + Send + Sync {
+    move |message| {
+        flag.store(true, Ordering::Relaxed);
+        on_message(message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_resume_two_ack_waits_after_the_pull_that_follows_a_loss() {
+        let server_id = "A".to_owned();
+        let mut mode = Mode::Lost { server_id };
+
+        for (seconds, expected) in [(100, false), (59, false), (1, true)] {
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(mode.allows_batch("A", Duration::from_secs(30)), expected);
+        }
+    }
+}
