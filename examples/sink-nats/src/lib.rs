@@ -57,7 +57,8 @@
 //! After `max_attempts` deliveries, the source copies the message to the subject `dead_letter` and
 //! terminates the original. If the copy fails, the original is redelivered. Dropping a message
 //! before its last attempt discards it without a copy; `Received::is_last_attempt` identifies that
-//! attempt. Each consumer stores its own copy, even if several share the subject.
+//! attempt. Each consumer stores its own copy, even if several share the subject. A message whose
+//! last attempt was never settled is dead-lettered with a warning, as no handler may have seen it.
 //!
 //! `receive` is cancel safe, because the next call takes over the open pull request and its
 //! messages. Those messages are released after a minute without a call, or when the subscription is
@@ -121,6 +122,10 @@
 //! `ConnectionLost`, although their messages may be stored. On an idle connection, the plugin
 //! notices a silent server after about 30 seconds.
 //!
+//! A receive continues on a slow link while its messages keep arriving. They must arrive within the
+//! ack wait, and within the server's limits for a slow consumer. After a lost connection, receives
+//! may return single messages for a while.
+//!
 //! ## Metrics
 //!
 //! Every metric has the label `messaging_destination_name`, which is the subject template or the
@@ -143,14 +148,15 @@
 //!
 //! - The sink's diagnosis inspects at most 32 of the streams that match its subject.
 //! - On NATS 2.9, a server restart can look like a deleted consumer. Messages that are being handled
-//!   then fail to settle with `ConsumerNotFound`, and run again. NATS 2.14 is not affected.
+//!   then fail to settle with `ConsumerNotFound`, and run again.
+//! - The sink's health check shows that a stream exists, but not that it can store messages.
 //! - If the sink may not publish to `$JS.API.STREAM.NAMES`, it reports a missing stream as
 //!   `NoResponders`, and its health check reports `not verified`.
 //! - A server that crashes can forget recent acks, even confirmed ones. It then redelivers those
 //!   messages.
 //! - An ack that arrives after the ack wait also settles the message for its next receiver.
 //! - After a server restart, a retry delay or an ack wait can end a second early.
-//! - At the level `trace`, the log target `async_nats` shows message headers.
+//! - At the level `trace`, the log target `async_nats` shows message headers and received payloads.
 
 mod compat;
 mod connection;

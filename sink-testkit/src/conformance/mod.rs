@@ -109,8 +109,8 @@
 //! The suite can disrupt the connections of a durable sink that uses any TCP protocol. Put the
 //! `address()` of `FaultProxy::tcp(server)` in the options, return the proxy from `Fixture::proxy`,
 //! and declare `Capability::Proxy`, as this crate's `tests/pool/fixture.rs` does. A proxy with a
-//! `Wire` also works. If a source connects through the proxy, declare `Capability::SourceProxy`: the
-//! suite then checks that brief stalls cost no message an attempt.
+//! `Wire` also works. If a source connects through the proxy, declare `Capability::SourceProxy`:
+//! the suite then checks that brief stalls cost no message an attempt.
 //!
 //! | Phase | Faults |
 //! |---|---|
