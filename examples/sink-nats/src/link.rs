@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_nats::Message;
 use bytes::Bytes;
 use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::plugin::{Fingerprint, HostServices};
@@ -40,6 +39,8 @@ struct Slot {
     /// The time and error of the last failure to connect. Requests that were waiting at that time
     /// fail with the same error.
     failed: Option<(Instant, SinkError)>,
+    /// The position in the list of servers at which connecting starts, modulo its length.
+    next_server: usize,
 }
 
 impl Link {
@@ -124,29 +125,29 @@ impl Link {
         Err(connections_lost())
     }
 
-    /// Sends a pull request and passes up to `max` messages to `on_message` as they arrive. See
-    /// [`Connection::pull`]. This must be called on the link's thread.
+    /// Runs an operation that need not stay in order with other requests. `deadline` limits only
+    /// connecting. This must be called on the link's thread.
     ///
     /// # Errors
     ///
-    /// Fails if connecting or the pull fails. Messages that were already passed to `on_message`
-    /// remain valid.
-    pub(crate) async fn pull(
+    /// Fails if connecting or the operation fails.
+    pub(crate) async fn with_connection<T, F>(
         &self,
-        message: &Outgoing,
-        max: usize,
         deadline: Instant,
-        on_message: &(dyn Fn(Message) + Send + Sync),
-    ) -> Result<(), SinkError> {
+        operation: impl Fn(Arc<Connection>) -> F,
+    ) -> Result<T, SinkError>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
         for _ in 0..MAX_SEND_ATTEMPTS {
             let requested_at = Instant::now();
             let mut slot = self.lock(deadline).await?;
             let connection = self.connection(&mut slot, requested_at, deadline).await?;
             drop(slot);
-            match connection.pull(message, max, deadline, on_message).await {
+            match operation(connection).await {
                 Err(Failure::NotSent) => {}
                 Err(Failure::Error(error)) => return Err(error),
-                Ok(()) => return Ok(()),
+                Ok(output) => return Ok(output),
             }
         }
         Err(connections_lost())
@@ -171,14 +172,18 @@ impl Link {
         if let Some(connection) = slot.current.as_ref().filter(|current| current.is_open()) {
             return Ok(Arc::clone(connection));
         }
-        slot.current = None;
+        if slot.current.take().is_some_and(|lost| lost.is_silent()) {
+            slot.next_server += 1;
+        }
+
         if let Some((at, error)) = &slot.failed
             && *at > requested_at
         {
             return Err(error.clone());
         }
+
         // Boxed, to keep the future of every request small.
-        let connected = Box::pin(timeout_at(deadline, self.connect())).await;
+        let connected = Box::pin(timeout_at(deadline, self.connect(&mut slot.next_server))).await;
         let connected = connected.map_err(|_| connect_timeout())?.map(Arc::new);
         match &connected {
             Ok(connection) => slot.current = Some(Arc::clone(connection)),
@@ -187,13 +192,23 @@ impl Link {
         connected
     }
 
-    /// Tries the servers in order. If all fail, a configuration error takes precedence over a
+    /// Tries each server once. If all fail, a configuration error takes precedence over a
     /// transient one, because an operator has to fix it.
-    async fn connect(&self) -> Result<Connection, SinkError> {
+    async fn connect(&self, next_server: &mut usize) -> Result<Connection, SinkError> {
         let mut failed: Option<SinkError> = None;
-        for server in &self.config.servers {
-            match Connection::open(server, &self.config).await {
-                Ok(connection) => return Ok(connection),
+        let servers = &self.config.servers;
+        for _ in servers {
+            // Advance first, because a silent server can use up the caller's deadline.
+            let index = *next_server % servers.len();
+            *next_server = index + 1;
+
+            match Connection::open(&servers[index], &self.config).await {
+                Ok(connection) => {
+                    // Only by returning to this server can a source tell an unreadable message
+                    // from a failover.
+                    *next_server = index;
+                    return Ok(connection);
+                }
                 Err(error) => {
                     let earlier = failed.filter(|known| known.class() == ErrorClass::Config);
                     failed = earlier.or(Some(error));

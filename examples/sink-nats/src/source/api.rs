@@ -31,6 +31,11 @@ const CONSUMER_EXISTS: u32 = 10148;
 
 pub(super) const STREAM_NOT_FOUND: &str = "StreamNotFound";
 
+/// How long a consumer must be missing before it is reported, unless the timeout is short.
+const MAX_ABSENCE: Duration = Duration::from_secs(5);
+/// The delay between two lookups of a missing consumer.
+const LOOKUP_DELAY: Duration = Duration::from_millis(100);
+
 /// The JetStream API of one consumer of one stream.
 #[derive(Debug)]
 pub(crate) struct ConsumerApi {
@@ -68,7 +73,7 @@ impl ConsumerApi {
     }
 
     /// Returns `<stream>.<durable>`, which names the consumer in API subjects.
-    fn path(&self) -> String {
+    pub(super) fn path(&self) -> String {
         format!("{}.{}", self.settings.stream, self.settings.durable)
     }
 
@@ -81,23 +86,44 @@ impl ConsumerApi {
         Ok(self.stream.get_or_init(|| stream))
     }
 
-    /// Looks up the consumer. Returns `None`, and records a deletion, if it does not exist.
+    /// Looks up the consumer. Returns `None` if it is not found.
     pub(super) async fn consumer(
         &self,
         deadline: Instant,
     ) -> Result<Option<ConsumerInfo>, SinkError> {
         let subject = format!("CONSUMER.INFO.{}", self.path());
-        let found = self
-            .request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
-            .await;
-        let is_deleted = match &found {
-            Ok(info) => info.is_none(),
-            Err(error) => error.code() == STREAM_NOT_FOUND,
-        };
-        if is_deleted {
-            self.identity.record_deletion();
+        self.request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
+            .await
+    }
+
+    /// Looks up a consumer that should exist, and waits out the brief absence that a starting
+    /// server reports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lookup fails, or if the consumer or its stream stays [missing](is_missing).
+    pub(super) async fn existing_consumer(
+        &self,
+        deadline: Instant,
+    ) -> Result<ConsumerInfo, SinkError> {
+        let max_absence = MAX_ABSENCE.min(self.settings.timeout / 2);
+        loop {
+            let error = match self.consumer(deadline).await {
+                Ok(Some(info)) => return Ok(info),
+                Ok(None) => errors::consumer_deleted(),
+                Err(error) => error,
+            };
+            if !is_missing(&error) {
+                self.identity.record_failure();
+                return Err(error);
+            }
+
+            let left = max_absence.saturating_sub(self.identity.record_missing());
+            if left.is_zero() {
+                return Err(error);
+            }
+            sleep(left.min(LOOKUP_DELAY)).await;
         }
-        found
     }
 
     /// Creates the consumer, but never changes an existing one. Returns `None` if a consumer with
@@ -177,54 +203,6 @@ impl ConsumerApi {
         Ok(streams.unwrap_or_default())
     }
 
-    /// Pulls up to `max` messages, and passes each to `on_message` as it arrives. The server has
-    /// `margin` to report that the pull has expired.
-    pub(super) async fn pull(
-        &self,
-        max: usize,
-        wait: Duration,
-        margin: Duration,
-        on_message: &(dyn Fn(async_nats::Message) + Send + Sync),
-    ) -> Result<(), SinkError> {
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.path());
-        // The server returns the available messages, or else waits for one until the pull expires.
-        let request = json!({"batch": max, "no_wait": true, "expires": nanos(wait)});
-        let message = Outgoing::new(subject, request.to_string());
-        let deadline = self.deadline() + wait;
-
-        // Older servers do not report the expiry of a pull if a message becomes due at that moment.
-        // The pull therefore also counts as ended once its expiry has passed and the consumer is
-        // found to exist.
-        let has_expired = async {
-            sleep(wait + margin).await;
-            matches!(self.consumer(deadline).await, Ok(Some(_)))
-        };
-        let pulled = tokio::select! {
-            biased;
-            pulled = self.link.pull(&message, max, deadline, on_message) => pulled,
-            true = has_expired => Ok(()),
-        };
-
-        let mut error = match pulled {
-            Ok(()) => return Ok(()),
-            Err(error) => with_denied_subject(error, &message.subject),
-        };
-
-        // Some servers do not respond to a pull for a consumer that does not exist.
-        if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
-            match self.consumer(self.deadline()).await {
-                Ok(None) => error = errors::consumer_deleted(),
-                Err(cause) if cause.code() == STREAM_NOT_FOUND => error = cause,
-                _ => {}
-            }
-        }
-
-        if matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND) {
-            self.identity.record_deletion();
-        }
-        Err(error)
-    }
-
     /// Settles a message, unless its consumer has been replaced.
     ///
     /// # Errors
@@ -252,13 +230,14 @@ impl ConsumerApi {
         deadline: Instant,
     ) -> Result<(), SinkError> {
         let _turn = timeout_at(deadline, self.identity.lookups.lock()).await;
-        if !self.identity.was_current_at(needed_at)
-            && let Err(error) = self.consumer(deadline).await
-            && error.code() != STREAM_NOT_FOUND
-        {
-            return Err(error);
+        if self.identity.was_current_at(needed_at) {
+            return Ok(());
         }
-        Ok(())
+
+        match self.existing_consumer(deadline).await {
+            Err(error) if is_missing(&error) => Err(errors::consumer_deleted()),
+            found => found.map(drop),
+        }
     }
 
     /// Sends an acknowledgement of the given `kind`, such as `+ACK`, and waits for the server to
@@ -280,19 +259,14 @@ impl ConsumerApi {
 
         let message = Outgoing::new(reply.subject.clone(), kind);
         match self.link.exchange(&message, Instant::now(), deadline).await {
-            Ok(Response::Payload(_)) => return Ok(()),
-            Ok(Response::NoResponders) => {}
-            Err(error) => return Err(with_denied_subject(error, "$JS.ACK.>")),
+            Ok(Response::Payload(_)) => Ok(()),
+            Ok(Response::NoResponders) => Err(errors::not_stored(
+                errors::CONSUMER_UNAVAILABLE,
+                "the consumer is not accepting acknowledgements: it was deleted, or a leader \
+                 election is in progress",
+            )),
+            Err(error) => Err(with_denied_subject(error, "$JS.ACK.>")),
         }
-
-        // Look up the consumer. If it no longer exists, the lookup records the deletion. The next
-        // attempt then fails with a `Config` error, which ends the retries.
-        let _ = Box::pin(self.consumer(deadline)).await;
-        Err(errors::not_stored(
-            errors::CONSUMER_UNAVAILABLE,
-            "the consumer is not accepting acknowledgements: it was deleted, or a leader election \
-             is in progress",
-        ))
     }
 
     /// Publishes a message, and returns when a stream has stored it.
@@ -370,10 +344,15 @@ impl ConsumerApi {
     }
 }
 
+/// Returns whether the error means that the consumer or its stream was not found.
+pub(super) fn is_missing(error: &SinkError) -> bool {
+    matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND)
+}
+
 /// Adds the denied subject to the text of a `PermissionDenied` error. The sink omits its subject
 /// from errors because that subject can name a tenant. The subjects that the source publishes to
 /// name no tenant, so they are safe to show.
-fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
+pub(super) fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
     match (error.class(), error.code()) {
         (ErrorClass::Config, "PermissionDenied") => SinkError::config(
             "PermissionDenied",
