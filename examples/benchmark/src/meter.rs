@@ -34,6 +34,7 @@ impl Measured {
 pub(crate) struct Meter {
     from: u64,
     until: u64,
+    time_limit: Option<Duration>,
     state: Mutex<State>,
 }
 
@@ -58,6 +59,18 @@ impl Meter {
         Arc::new(Self {
             from: tenth,
             until: (messages as u64 - tenth).max(tenth + 1),
+            time_limit: None,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Measures from the first answer to the last one, or to the first one after `limit`.
+    #[cfg(feature = "nats")]
+    pub(crate) fn timed(messages: usize, limit: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            from: 1,
+            until: messages as u64,
+            time_limit: Some(limit),
             state: Mutex::default(),
         })
     }
@@ -70,7 +83,9 @@ impl Meter {
         if state.from.is_none() && answered >= self.from {
             state.from = Some(Mark::now(answered));
         }
-        if state.until.is_none() && answered >= self.until {
+        let timed = state.from.zip(self.time_limit);
+        let is_late = timed.is_some_and(|(from, limit)| from.wall.elapsed() >= limit);
+        if state.until.is_none() && (answered >= self.until || is_late) {
             state.until = Some(Mark::now(answered));
         }
     }

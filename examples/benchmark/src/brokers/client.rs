@@ -19,15 +19,16 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) enum Client {
     /// The plugin, under a Sender or a Consumer
     Plugin,
-    /// A loop of async-nats or rdkafka with the same guarantees
+    /// A loop of async-nats or rdkafka
     Native,
-    /// That client's usual prefetching consumer
+    /// The usual prefetching consumer of async-nats
     Prefetching,
 }
 
 impl Client {
     pub(super) fn runs_in(self, case: Case) -> bool {
-        self != Self::Prefetching || case.workload().consumes()
+        let workload = case.workload();
+        self != Self::Prefetching || workload.broker == Broker::Nats && workload.consumes()
     }
 
     async fn run(self, job: &Arc<Job>) -> Result<(), Failure> {
@@ -39,9 +40,7 @@ impl Client {
             #[cfg(feature = "kafka")]
             (_, Broker::Kafka, false) => super::kafka::send(job).await,
             #[cfg(feature = "kafka")]
-            (Self::Native, Broker::Kafka, true) => super::kafka::consume(job).await,
-            #[cfg(feature = "kafka")]
-            (Self::Prefetching, Broker::Kafka, true) => super::kafka::prefetch(job).await,
+            (_, Broker::Kafka, true) => super::kafka::consume(job).await,
         }
     }
 }
@@ -81,15 +80,33 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     workload.messages = options.messages;
     let job = Job::new(workload, &options.addr, &options.name);
 
+    let other_tenant = async {
+        #[cfg(feature = "kafka")]
+        if workload.has_other_tenant {
+            return super::kafka::time_other_tenant(&job).await;
+        }
+        Ok(None)
+    };
+    let running = async { tokio::try_join!(options.client.run(&job), other_tenant) };
+    let loopback_before = loopback_bytes()?;
+
     // As under `#[tokio::main]`.
-    tokio::runtime::Runtime::new()?
-        .block_on(async { tokio::time::timeout(limit, options.client.run(&job)).await })
+    let ((), other_tenant_wait) = tokio::runtime::Runtime::new()?
+        .block_on(async { tokio::time::timeout(limit, running).await })
         .map_err(|_| format!("the client did not finish within {limit:?}"))??;
 
     let trial = Trial {
         steady: job.measured()?,
         peak_rss_mib: process::peak_rss_mib(std::process::id())?,
+        completed: job.completed(),
+        loopback_bytes: loopback_bytes()? - loopback_before,
+        other_tenant_wait,
     };
     println!("{}", serde_json::to_string(&trial)?);
     Ok(())
+}
+
+fn loopback_bytes() -> Result<u64, Failure> {
+    let count = std::fs::read_to_string("/sys/class/net/lo/statistics/rx_bytes")?;
+    Ok(count.trim().parse()?)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -11,24 +11,12 @@ use super::case::Workload;
 use crate::Failure;
 use crate::meter::{Measured, Meter};
 
-pub(super) const KEYS: usize = 1_000;
-const BODY_BYTES: usize = 1_024;
+/// The body of the other tenant's record.
+pub(super) const OTHER_TENANT: &[u8] = b"other tenant";
 
 pub(super) trait Producer: Send + Sync + 'static {
     /// Sends a message, and awaits the broker's confirmation.
     fn produce(&self, number: usize) -> impl Future<Output = Result<(), Failure>> + Send;
-}
-
-/// Returns a body that begins with the message's number.
-pub(super) fn body(number: usize) -> Bytes {
-    let mut body = Vec::with_capacity(BODY_BYTES);
-    body.extend(number.to_le_bytes());
-    body.resize(BODY_BYTES, b'x');
-    body.into()
-}
-
-pub(super) fn key(number: usize) -> String {
-    (number % KEYS).to_string()
 }
 
 /// One run of a client. Its memory does not depend on the number of messages.
@@ -42,8 +30,9 @@ pub(super) struct Job {
     /// The number of the next message of each key.
     expected: Vec<AtomicUsize>,
     saw_unexpected: AtomicBool,
-    /// Notified when the last message is completed.
+    /// Notified when the last message is completed, or at the time limit.
     pub(super) done: Notify,
+    pub(super) other_tenant_handled: Notify,
 }
 
 impl Job {
@@ -52,15 +41,23 @@ impl Job {
             workload,
             addr: addr.to_owned(),
             name: name.to_owned(),
-            meter: Meter::new(workload.messages),
+            meter: match workload.time_limit() {
+                Some(limit) => Meter::timed(workload.messages, limit),
+                None => Meter::new(workload.messages),
+            },
             completed: AtomicUsize::new(0),
-            expected: (0..KEYS).map(AtomicUsize::new).collect(),
+            expected: (0..workload.keys).map(AtomicUsize::new).collect(),
             saw_unexpected: AtomicBool::new(false),
             done: Notify::new(),
+            other_tenant_handled: Notify::new(),
         })
     }
 
     pub(super) async fn send_all(self: &Arc<Self>, producer: impl Producer) -> Result<(), Failure> {
+        if self.workload.consumes() {
+            return self.fill(producer).await;
+        }
+
         let Workload {
             tasks, messages, ..
         } = self.workload;
@@ -71,7 +68,7 @@ impl Job {
             callers.spawn(async move {
                 for number in (first..messages).step_by(tasks) {
                     producer.produce(number).await?;
-                    job.complete();
+                    job.complete(1);
                 }
                 Ok(())
             });
@@ -79,35 +76,63 @@ impl Job {
         callers.join_all().await.into_iter().collect()
     }
 
+    /// Stores a backlog quickly. The sends start in order, which keeps each key in order.
+    async fn fill(&self, producer: impl Producer) -> Result<(), Failure> {
+        let sends = (0..self.workload.messages).map(|number| producer.produce(number));
+        stream::iter(sends).buffered(1_000).try_collect().await
+    }
+
     pub(super) async fn handle(&self, body: &[u8]) {
+        match body {
+            OTHER_TENANT => self.other_tenant_handled.notify_one(),
+            _ => self.handle_all(&[body]).await,
+        }
+    }
+
+    pub(super) async fn handle_all(&self, bodies: &[&[u8]]) {
         if let Some(time) = self.workload.handler_time.filter(|time| !time.is_zero()) {
             tokio::time::sleep(time).await;
         }
-        if body.len() != BODY_BYTES || (self.workload.has_keys() && !self.advance_key(body)) {
-            self.saw_unexpected.store(true, Ordering::Relaxed);
+        for body in bodies {
+            if body.len() != self.workload.body_bytes || !self.advance_key(body) {
+                self.saw_unexpected.store(true, Ordering::Relaxed);
+            }
         }
-        self.complete();
+        self.complete(bodies.len());
     }
 
-    /// Returns whether the message was the next one of its key.
+    /// Returns whether the message was the next one of its key, or has none.
     fn advance_key(&self, body: &[u8]) -> bool {
+        let keys = self.workload.keys;
         let number = body.first_chunk().copied().map(usize::from_le_bytes);
-        number.is_some_and(|it| self.expected[it % KEYS].fetch_add(KEYS, Ordering::Relaxed) == it)
+        let is_next = |it: usize| self.expected[it % keys].fetch_add(keys, Ordering::Relaxed) == it;
+        keys == 0 || number.is_some_and(is_next)
     }
 
-    fn complete(&self) {
-        self.meter.answered(1);
-        if self.completed.fetch_add(1, Ordering::Relaxed) + 1 == self.workload.messages {
+    fn complete(&self, count: usize) {
+        self.meter.answered(count);
+        let completed = self.completed.fetch_add(count, Ordering::Relaxed) + count;
+        if completed == self.workload.messages || self.is_over() {
             self.done.notify_one();
         }
+    }
+
+    /// Whether a run with a time limit has its measurement.
+    fn is_over(&self) -> bool {
+        self.workload.time_limit().is_some() && self.meter.measured().is_some()
+    }
+
+    pub(super) fn completed(&self) -> usize {
+        self.completed.load(Ordering::Relaxed)
     }
 
     pub(super) fn measured(&self) -> Result<Measured, Failure> {
         if self.saw_unexpected.load(Ordering::Relaxed) {
             return Err("a message had the wrong size or was out of order".into());
         }
-        let completed = self.completed.load(Ordering::Relaxed);
-        check_count("completed", completed, self.workload.messages)?;
+        if !self.is_over() {
+            check_count("completed", self.completed(), self.workload.messages)?;
+        }
         Ok(self.meter.measured().ok_or("too few messages to measure")?)
     }
 }

@@ -53,6 +53,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     results.print("Messages per second:", Trial::rate);
     results.print("CPU time per message, µs:", |trial| trial.steady.cpu_us());
     results.print("Peak memory, MiB:", |trial| trial.peak_rss_mib);
+    results.print("Loopback traffic, MB:", |trial| {
+        trial.loopback_bytes as f64 / 1e6
+    });
     Ok(())
 }
 

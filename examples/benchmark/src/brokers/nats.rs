@@ -11,7 +11,8 @@ use serde_json::json;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
-use super::job::{Job, Producer, body};
+use super::case::Workload;
+use super::job::{Job, Producer};
 use crate::Failure;
 
 /// The default limit of a `Sender` over the plugin.
@@ -23,6 +24,7 @@ struct Publisher {
     client: Client,
     subject: async_nats::Subject,
     slots: Semaphore,
+    workload: Workload,
 }
 
 #[derive(Deserialize)]
@@ -58,9 +60,11 @@ impl Producer for Publisher {
         let _slot = self.slots.acquire().await?;
         let mut headers = HeaderMap::new();
         headers.insert(NATS_MESSAGE_ID, number.to_string());
-        let request = self
-            .client
-            .request_with_headers(self.subject.clone(), headers, body(number));
+        let request = self.client.request_with_headers(
+            self.subject.clone(),
+            headers,
+            self.workload.body(number),
+        );
         check(&request.await?)
     }
 }
@@ -70,6 +74,7 @@ pub(super) async fn send(job: &Arc<Job>) -> Result<(), Failure> {
         client: async_nats::connect(&job.addr).await?,
         subject: job.name.clone().into(),
         slots: Semaphore::new(MAX_SENDS),
+        workload: job.workload,
     };
     job.send_all(publisher).await
 }

@@ -1,6 +1,7 @@
 //! The plugins, built by name with their defaults.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::consume::{Consumer, Received, SourceRegistry};
 use dispatch_api::plugin::{HostServices, Registry};
@@ -10,20 +11,20 @@ use serde_json::json;
 use sink_kafka as _;
 use sink_nats as _;
 
-use super::case::Broker;
-use super::job::{Job, Producer, body, key};
+use super::case::{Broker, Workload};
+use super::job::{Job, Producer};
 use crate::Failure;
 
 struct Plugin {
     sender: Sender,
-    has_keys: bool,
+    workload: Workload,
 }
 
 impl Producer for Plugin {
     async fn produce(&self, number: usize) -> Result<(), Failure> {
-        let mut message = Outgoing::bytes(body(number));
-        if self.has_keys {
-            message = message.group(key(number));
+        let mut message = Outgoing::bytes(self.workload.body(number));
+        if let Some(key) = self.workload.key(number) {
+            message = message.group(key);
         }
         self.sender.send(message).await?;
         Ok(())
@@ -46,7 +47,7 @@ pub(super) async fn send(job: &Arc<Job>) -> Result<(), Failure> {
     let built = Registry::linked()?.build(kind, &options, &HostServices::new())?;
     let plugin = Plugin {
         sender: Sender::from(built.sink),
-        has_keys: job.workload.has_keys(),
+        workload: job.workload,
     };
     job.send_all(plugin).await
 }
@@ -61,11 +62,25 @@ pub(super) async fn consume(job: &Arc<Job>) -> Result<(), Failure> {
         #[cfg(feature = "kafka")]
         Broker::Kafka => (
             "kafka",
-            json!({"brokers": addrs, "topic": name, "group": name}),
+            // The shorter wait affects only the shutdown.
+            json!({"brokers": addrs, "topic": name, "group": name, "wait_ms": 1_000}),
         ),
     };
     let source = SourceRegistry::linked()?.build(kind, &options, &HostServices::new())?;
     let shared = Arc::clone(job);
+    if job.workload.is_batched {
+        let handler = move |all: Vec<Received>| async move {
+            let bodies = Vec::from_iter(all.iter().map(|it| &**it.body()));
+            shared.handle_all(&bodies).await;
+            Ok(())
+        };
+        let (max, wait) = (job.workload.tasks, Duration::from_secs(1));
+        Consumer::default()
+            .run_batches_until(source, max, wait, handler, job.done.notified())
+            .await?;
+        return Ok(());
+    }
+
     let handler = move |received: Received| async move {
         shared.handle(received.body()).await;
         Ok(())

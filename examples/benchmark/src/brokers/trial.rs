@@ -1,11 +1,12 @@
 //! One measurement of one client, on a new stream or topic.
 
 use std::process::Command;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::case::{Broker, Workload};
-use super::job::{Job, KEYS};
+use super::job::Job;
 use super::nats_server::Server;
 use super::{plugin, proxy};
 use crate::compare::Measurement;
@@ -16,6 +17,10 @@ use crate::{Failure, process};
 pub(super) struct Trial {
     pub(super) steady: Measured,
     pub(super) peak_rss_mib: f64,
+    pub(super) completed: usize,
+    /// All traffic on the loopback interface while the client ran.
+    pub(super) loopback_bytes: u64,
+    pub(super) other_tenant_wait: Option<Duration>,
 }
 
 impl Trial {
@@ -30,9 +35,13 @@ impl Trial {
             }
             #[cfg(feature = "kafka")]
             Broker::Kafka => {
-                let topic = super::kafka::Topic::create(&name).await?;
+                let topic = super::kafka::Topic::create(&name, workload.partitions).await?;
                 let trial = Self::measure(client, workload, &topic.brokers, &name).await;
-                let checked = trial.and_then(|trial| topic.check_counts(workload).map(|()| trial));
+                let checked = trial.and_then(|trial| {
+                    topic
+                        .check_counts(workload, trial.completed)
+                        .map(|()| trial)
+                });
                 let deleted = topic.delete().await;
                 checked.and_then(|trial| deleted.map(|()| trial))
             }
@@ -46,12 +55,13 @@ impl Trial {
         name: &str,
     ) -> Result<Self, Failure> {
         if workload.consumes() {
-            // One caller for each key stores that key's messages in order.
-            let backlog = Workload {
-                tasks: KEYS,
-                ..workload
-            };
-            plugin::send(&Job::new(backlog, addr, name)).await?;
+            let backlog = Job::new(workload, addr, name);
+            match workload.broker {
+                // The plugin gives every record a key.
+                #[cfg(feature = "kafka")]
+                Broker::Kafka if workload.keys == 0 => super::kafka::send(&backlog).await?,
+                _ => plugin::send(&backlog).await?,
+            }
         }
         let addr = match workload.round_trip.is_zero() {
             true => addr.to_owned(),
@@ -62,7 +72,15 @@ impl Trial {
 
         client.args([&addr, name, &workload.messages.to_string()]);
         let output = tokio::task::spawn_blocking(move || process::output(&mut client)).await??;
-        Ok(serde_json::from_str(&output)?)
+        let trial: Self = serde_json::from_str(&output)?;
+        match trial.other_tenant_wait {
+            Some(wait) => eprintln!("the other tenant's record waited for {wait:.0?}"),
+            None if workload.has_other_tenant => {
+                eprintln!("the other tenant's record was not handled")
+            }
+            None => {}
+        }
+        Ok(trial)
     }
 }
 
