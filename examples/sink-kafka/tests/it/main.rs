@@ -10,6 +10,7 @@ mod consuming;
 mod failover;
 mod foreign;
 mod handlers;
+mod histories;
 mod keeping;
 mod pipelining;
 mod positions;
@@ -17,5 +18,7 @@ mod registration;
 mod rejections;
 mod sending;
 mod support;
+#[path = "../../../../sink-testkit/tests/shared/size.rs"]
+mod test_size;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
