@@ -9,6 +9,7 @@ pub(super) struct Broker {
     pub(super) is_ordered: bool,
     pub(super) locks_groups: bool,
     pub(super) batches_groups: bool,
+    pub(super) overlaps_acks: bool,
     pub(super) retries_as_copies: bool,
     /// The source implements `receives_singly` but not `max_receive`, so it probably lacks
     /// `begin_shutdown` too. During a stop, the consumer then holds retries until the open receives
@@ -25,6 +26,9 @@ impl Broker {
                 && subscription.is_ordered()
                 && subscription.locks_groups()
                 && subscription.max_receive().is_some(),
+            overlaps_acks: subscription.overlaps_acks()
+                && subscription.is_ordered()
+                && !subscription.locks_groups(),
             retries_as_copies: subscription.retries_as_copies(),
             needs_stop_guard: subscription.receives_singly()
                 && subscription.max_receive().is_none(),

@@ -6,8 +6,10 @@
 //!
 //! Most deliveries go straight from the receive to a handler, and from there to the settlement. A
 //! delivery waits behind its group while an earlier delivery of the same ordered group is
-//! unsettled or, in a batch, unhandled. A held delivery is one whose retry is postponed, by the
-//! open circuit breaker or by a shutdown. To give a delivery back is to release it unhandled.
+//! unsettled or, in a batch or if acknowledgements overlap, unhandled.
+//!
+//! A held delivery is one whose retry is postponed, by the open circuit breaker or by a shutdown.
+//! To give a delivery back is to release it unhandled.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -67,8 +69,8 @@ pub(super) struct Deliveries<H> {
     events: mpsc::UnboundedReceiver<Event>,
     /// The number of deliveries that are being handled or settled.
     active: usize,
-    /// The number of occupied handlers. Outside a batch, a delivery of a group occupies its handler
-    /// until it is settled, because the group's next delivery takes the handler over.
+    /// The number of occupied handlers. A delivery occupies its handler for as long as it keeps its
+    /// group busy, because the group's next delivery takes the handler over.
     handlers: usize,
     started_receives: u64,
     ended_receives: u64,
@@ -421,6 +423,10 @@ impl<H: Handler> Deliveries<H> {
         self.active -= usize::from(ended.retry.is_some());
         match ended.group {
             Some(Group::Batched(name)) => return self.continue_batch(name, ended.retry),
+            Some(Group::Acking(name)) => {
+                self.handlers -= 1;
+                self.continue_group(name);
+            }
             Some(_) => {}
             None => {
                 self.handlers -= 1;
@@ -544,7 +550,7 @@ impl<H: Handler> Deliveries<H> {
         }
 
         let name = match done.group {
-            None => return,
+            None | Some(Group::Acking(_)) => return,
             Some(Group::Returning(name)) => return self.groups.release_finished(&name),
             Some(Group::Batched(name)) => {
                 self.batches.settlement_ended(&name);

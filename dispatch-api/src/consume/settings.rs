@@ -18,7 +18,7 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(60);
 #[non_exhaustive]
 pub struct ConsumerSettings {
     /// The maximum number of handlers that run at once. A settlement does not count, unless its
-    /// delivery belongs to an ordered group that is not handled in batches. Default 8.
+    /// delivery's ordered group has to wait for it, as on a FIFO queue without batches. Default 8.
     pub concurrency: NonZeroUsize,
     /// How long a handler may run. It is then cancelled, and its delivery is retried later. Default
     /// 5 minutes; `Duration::MAX` means no limit.

@@ -42,6 +42,8 @@ pub(super) enum Group {
     /// The delivery keeps the group busy only while its handler runs. The group's releases wait for
     /// its settlement.
     Batched(String),
+    /// The delivery is being acknowledged, and its group does not wait for that.
+    Acking(String),
     /// The delivery keeps the group busy, but its handler is free again.
     Held(String),
     /// The delivery is being released, and the group waits for the release to finish.
@@ -221,7 +223,7 @@ impl<H: Handler> Task<H> {
     }
 
     /// Runs the handler, and settles the delivery with its result unless that is a retry.
-    pub(super) async fn handle(self, ticket: Ticket, broker: Broker) {
+    pub(super) async fn handle(mut self, ticket: Ticket, broker: Broker) {
         let (context, received) = (&*self.context, &self.received);
         if context.is_consumer_dropped() {
             return;
@@ -243,13 +245,19 @@ impl<H: Handler> Task<H> {
             return;
         }
 
+        let is_acking = broker.overlaps_acks && settlement == Some(Settlement::Ack);
+        let group = match self.group.take_if(|_| is_acking) {
+            Some(Group::Handling(name)) => Some(Group::Acking(name)),
+            _ => self.group.clone(),
+        };
+
         let now = Instant::now();
         let mut ended = HandlerEnded {
             ticket,
             verdict: verdict(received, settlement, broker),
             settlement,
             ran: now - began,
-            group: self.group.clone(),
+            group,
             retry: None,
         };
 

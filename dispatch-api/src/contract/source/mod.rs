@@ -123,6 +123,16 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether a group's next delivery may be handled while the previous one is being acknowledged.
+    /// It applies only to an ordered subscription that does not [lock groups](Self::locks_groups).
+    /// Default: false.
+    ///
+    /// Return `true` only if a failed acknowledgement never repeats a message without the later ones
+    /// of its group, as with Kafka's offsets.
+    fn overlaps_acks(&self) -> bool {
+        false
+    }
+
     /// Returns the number of deliveries after which the broker dead-letters a message, if there is
     /// a known limit. A consumer warns if its retry delay is too short for it. Default: `None`.
     fn attempt_limit(&self) -> Option<u32> {

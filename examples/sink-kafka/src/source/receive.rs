@@ -96,6 +96,10 @@ impl Subscription for KafkaSubscription {
         false
     }
 
+    fn overlaps_acks(&self) -> bool {
+        true
+    }
+
     fn retries_as_copies(&self) -> bool {
         true
     }

@@ -12,6 +12,7 @@ mod foreign;
 mod handlers;
 mod histories;
 mod keeping;
+mod keys;
 mod pipelining;
 mod positions;
 mod registration;

@@ -1,0 +1,70 @@
+//! A `Consumer` on a topic with few keys.
+
+use std::error::Error;
+
+use dispatch_api::consume::{Consumer, Received};
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::consuming::{STEP_TIMEOUT, put};
+use crate::rejections::{source, until_committed};
+use crate::support::Cluster;
+
+/// Starts a cluster whose records have the key `a`, and their numbers as bodies.
+fn backlog(partitions: i32, records: u32) -> Cluster {
+    let cluster = Cluster::start(partitions);
+    let bodies = Vec::from_iter((0..records).map(|it| it.to_string()));
+    let records = Vec::from_iter(bodies.iter().map(|it| (&b"a"[..], it.as_bytes())));
+    put(&cluster, &records, &[]);
+    cluster
+}
+
+/// The numbers of the records that were handled.
+#[derive(Clone, Default)]
+struct Table(watch::Sender<Vec<u32>>);
+
+impl Table {
+    fn insert(&self, received: &Received) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let number = received.json()?;
+        self.0.send_modify(|rows| rows.push(number));
+        Ok(())
+    }
+
+    async fn has(&self, count: usize) {
+        let mut rows = self.0.subscribe();
+        let filled = timeout(STEP_TIMEOUT, rows.wait_for(|it| it.len() >= count));
+        filled.await.unwrap().unwrap();
+    }
+
+    fn rows(&self) -> Vec<u32> {
+        self.0.borrow().clone()
+    }
+}
+
+#[tokio::test]
+async fn a_key_continues_while_its_commit_is_pending() {
+    let (cluster, table) = (backlog(1, 10), Table::default());
+    let rebalancing = RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::OffsetCommit, &[rebalancing; 10_000]);
+    let queue = source(&cluster, json!({"timeout_ms": 60_000}));
+    let rows = table.clone();
+    let handler = async move |received| rows.insert(&received);
+
+    let stop = async {
+        table.has(10).await;
+        cluster
+            .mock
+            .clear_request_errors(RDKafkaApiKey::OffsetCommit);
+    };
+    let report = Consumer::default()
+        .run_until(queue, handler, stop)
+        .await
+        .unwrap();
+
+    assert_eq!((table.rows(), report.acked), (Vec::from_iter(0..10), 10));
+    until_committed(&cluster, 10).await;
+}
