@@ -563,7 +563,9 @@ impl<H: Handler> Deliveries<H> {
             }
         };
 
-        if !done.is_settled || done.settlement.brings_it_back() {
+        // A copy goes behind the waiting deliveries, so they need not be released.
+        let is_copied = self.broker.retries_as_copies && done.disposition == Disposition::Handled;
+        if !done.is_settled || done.settlement.brings_it_back() && !is_copied {
             let receives = self.started_receives;
             let behind = self.groups.restart(&name, &done.received, receives);
             self.give_back(Some(&name), behind);

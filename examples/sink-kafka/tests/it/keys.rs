@@ -68,3 +68,24 @@ async fn a_key_continues_while_its_commit_is_pending() {
     assert_eq!((table.rows(), report.acked), (Vec::from_iter(0..10), 10));
     until_committed(&cluster, 10).await;
 }
+
+#[tokio::test]
+async fn a_stored_retry_releases_no_other_record() {
+    let (cluster, table) = (backlog(1, 100), Table::default());
+    let rows = table.clone();
+    let handler = async move |received: Received| match (
+        received.json::<u32>()? % 20,
+        received.redelivery_count(),
+    ) {
+        (0, Some(1)) => Err("the first attempt fails".into()),
+        _ => rows.insert(&received),
+    };
+
+    let queue = source(&cluster, json!({}));
+    let report = Consumer::default()
+        .run_until(queue, handler, table.has(100))
+        .await
+        .unwrap();
+
+    assert_eq!((report.received, report.given_back), (105, 0));
+}
