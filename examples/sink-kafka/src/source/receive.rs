@@ -400,7 +400,8 @@ impl Shared {
         let (Ok(mut unreported), Ok(member)) = (self.polling.try_lock(), self.member()) else {
             return;
         };
-        while let Ok(message) = timeout(IDLE_POLL_TIMEOUT, member.recv()).await {
+        // One record is enough. Filling the buffer would pause the client, which discards its queue.
+        if let Ok(message) = timeout(IDLE_POLL_TIMEOUT, member.recv()).await {
             let taken = match message {
                 Ok(message) => self.taken(&message),
                 Err(error) => {
@@ -423,7 +424,6 @@ impl Shared {
                 && let Err(error) = member.pause()
             {
                 *unreported = Some(error);
-                return;
             }
         }
     }
