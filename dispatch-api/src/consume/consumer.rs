@@ -138,6 +138,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub struct Consumer {
     pub(super) shared: Shared,
     pub(super) grace_period: Duration,
+    pub(super) many_per_key: bool,
 }
 
 impl Consumer {
@@ -147,6 +148,7 @@ impl Consumer {
         Self {
             shared: Shared::new(settings),
             grace_period: DEFAULT_GRACE_PERIOD,
+            many_per_key: false,
         }
     }
 

@@ -24,6 +24,7 @@ use super::batches::Batches;
 use super::breaker::{Breaker, Permit};
 use super::broker::Broker;
 use super::failed_groups::FailedGroups;
+use super::followers::Followers;
 use super::groups::{Admitted, Groups};
 use super::handler::Handler;
 use super::health::{ConsumerHealth, Streaks};
@@ -59,6 +60,7 @@ pub(super) struct Deliveries<H> {
     breaker: Breaker,
     streaks: Streaks,
     groups: Groups,
+    followers: Option<Arc<Followers>>,
     batches: Batches,
     failed_groups: FailedGroups,
     ready: VecDeque<Ready>,
@@ -98,6 +100,7 @@ impl<H: Handler> Deliveries<H> {
             breaker: Breaker::new(settings.breaker_limit),
             streaks: Streaks::default(),
             groups: Groups::new(broker),
+            followers: consumer.followers.clone(),
             batches: Batches::default(),
             failed_groups: FailedGroups::default(),
             ready: VecDeque::new(),
@@ -306,6 +309,9 @@ impl<H: Handler> Deliveries<H> {
                 self.handlers += 1;
                 let broker = self.broker;
                 let ticket = self.breaker.start(delivery.received(), broker);
+                if let Some(name) = &group {
+                    self.offer_followers(name, now);
+                }
                 let group = group.map(match broker.batches_groups {
                     true => Group::Batched,
                     false => Group::Handling,
@@ -315,6 +321,45 @@ impl<H: Handler> Deliveries<H> {
             }
         }
         Ok(())
+    }
+
+    fn offer_followers(&mut self, name: &str, now: Instant) {
+        let Some(followers) = self
+            .followers
+            .as_ref()
+            .filter(|_| self.broker.overlaps_acks)
+        else {
+            return;
+        };
+        let choose = |waiting: usize| {
+            let wanted = waiting.min(followers.batch_size - 1);
+            self.rate
+                .as_mut()
+                .map_or(wanted, |rate| rate.take_up_to(wanted, now))
+        };
+        followers.offer(name, self.groups.start_followers(name, choose));
+    }
+
+    /// Acknowledges the followers that were handled, once their first delivery's handler has ended.
+    fn end_followers(&mut self, name: &str) {
+        let Some(followers) = self
+            .followers
+            .as_ref()
+            .filter(|_| self.broker.overlaps_acks)
+        else {
+            return;
+        };
+        let handled = followers.end(name);
+        if let Some(rate) = &mut self.rate {
+            rate.refund(self.groups.followers(name) - handled);
+        }
+
+        for delivery in self.groups.end_followers(name, handled) {
+            self.spawn(self.task(delivery, None).ack());
+        }
+        if self.is_stopping() {
+            self.give_back_waiting_of(name);
+        }
     }
 
     /// Releases deliveries unhandled. `group` names a group that waits for their release.
@@ -413,6 +458,9 @@ impl<H: Handler> Deliveries<H> {
             self.breaker.probe_only();
         }
 
+        if let Some(Group::Handling(name) | Group::Acking(name)) = &ended.group {
+            self.end_followers(name);
+        }
         if let Some(deadline) = self.deadline
             && deadline < now + 2 * ended.ran + STOP_MARGIN
             && let Some(Group::Handling(name) | Group::Batched(name)) = &ended.group

@@ -23,10 +23,12 @@ struct Waiting {
 }
 
 /// A group that has a delivery in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Busy {
     /// The number of the receive that returned the current delivery.
     receive: u64,
+    /// The deliveries that are offered to the current one's handler. They precede those in `waiting`.
+    followers: Vec<Waiting>,
     waiting: VecDeque<Waiting>,
 }
 
@@ -95,9 +97,7 @@ impl Groups {
             self.returning.remove(group);
         }
 
-        let waiting = VecDeque::new();
-        self.busy
-            .insert(group.to_owned(), Busy { receive, waiting });
+        self.busy.entry(group.to_owned()).or_default().receive = receive;
         Admitted::Starts(delivery)
     }
 
@@ -115,7 +115,10 @@ impl Groups {
         first: &Received,
         receives: u64,
     ) -> Vec<Box<dyn Delivery>> {
-        let Some(Busy { receive, waiting }) = self.busy.get_mut(group) else {
+        let Some(Busy {
+            receive, waiting, ..
+        }) = self.busy.get_mut(group)
+        else {
             return Vec::new();
         };
 
@@ -168,9 +171,51 @@ impl Groups {
         Some(delivery)
     }
 
+    /// Makes followers of a group's next deliveries. `choose` gets the number of waiting ones, and
+    /// returns how many to take.
+    pub(super) fn start_followers(
+        &mut self,
+        group: &str,
+        choose: impl FnOnce(usize) -> usize,
+    ) -> Vec<Received> {
+        let Some(Busy {
+            followers, waiting, ..
+        }) = self.busy.get_mut(group)
+        else {
+            return Vec::new();
+        };
+        followers.extend(waiting.drain(..choose(waiting.len())));
+        followers
+            .iter()
+            .map(|it| it.delivery.received().clone())
+            .collect()
+    }
+
+    pub(super) fn followers(&self, group: &str) -> usize {
+        self.busy.get(group).map_or(0, |busy| busy.followers.len())
+    }
+
+    /// Takes the first `handled` followers of a group. The others wait again.
+    pub(super) fn end_followers(&mut self, group: &str, handled: usize) -> Vec<Box<dyn Delivery>> {
+        let Some(Busy {
+            followers, waiting, ..
+        }) = self.busy.get_mut(group)
+        else {
+            return Vec::new();
+        };
+        followers
+            .drain(handled..)
+            .rev()
+            .for_each(|it| waiting.push_front(it));
+        followers.drain(..).map(|it| it.delivery).collect()
+    }
+
     /// Returns the number of waiting deliveries in all groups.
     pub(super) fn waiting(&self) -> usize {
-        self.busy.values().map(|busy| busy.waiting.len()).sum()
+        self.busy
+            .values()
+            .map(|busy| busy.waiting.len() + busy.followers.len())
+            .sum()
     }
 
     /// Takes the deliveries that wait in one group, in order. The group stays busy.

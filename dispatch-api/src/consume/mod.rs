@@ -9,6 +9,7 @@ mod deliveries;
 mod driver;
 mod failed_groups;
 mod fallible;
+mod followers;
 mod groups;
 mod handler;
 mod health;

@@ -34,6 +34,16 @@ impl TokenBucket {
         Ok(())
     }
 
+    /// Takes up to `max` tokens, and returns their number.
+    pub(super) fn take_up_to(&mut self, max: usize, now: Instant) -> usize {
+        (0..max).take_while(|_| self.take(now).is_ok()).count()
+    }
+
+    /// Returns tokens that were taken and not used.
+    pub(super) fn refund(&mut self, tokens: usize) {
+        self.full_at -= self.limit.interval * u32::try_from(tokens).unwrap_or(0);
+    }
+
     /// Limits the size of a receive to the available tokens, less the `promised` tokens that are
     /// needed for messages that have already been received or requested.
     ///

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::followers::Followers;
 use super::handler::Observer;
 use super::health::ConsumerHealth;
 use super::log::LogObserver;
@@ -16,6 +17,8 @@ pub(super) struct Shared {
     /// Whether a call of the batch handler has timed out since its last success. The messages of
     /// that call get their results only much later.
     pub(super) has_call_timed_out: watch::Sender<bool>,
+    /// Set only by a batch handler with `many_per_key`.
+    pub(super) followers: Option<Arc<Followers>>,
 }
 
 impl Shared {
@@ -25,6 +28,7 @@ impl Shared {
             observer: Arc::new(LogObserver::new()),
             health: watch::Sender::new(ConsumerHealth::NotConsuming),
             has_call_timed_out: watch::Sender::new(false),
+            followers: None,
         }
     }
 }

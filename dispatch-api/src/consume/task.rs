@@ -285,6 +285,12 @@ impl<H: Handler> Task<H> {
             .await;
     }
 
+    /// Acknowledges a delivery that was handled together with an earlier one of its group.
+    pub(super) async fn ack(self) {
+        self.settle(Disposition::Handled, Settlement::Ack, false)
+            .await;
+    }
+
     /// Releases the delivery unhandled.
     pub(super) async fn give_back(self) {
         self.settle(Disposition::GivenBack, Settlement::Retry, false)

@@ -130,7 +130,8 @@ async fn one_call_runs_at_a_time_when_its_batch_is_full_or_has_waited() {
 #[tokio::test(start_paused = true)]
 async fn an_ordered_batch_has_one_message_per_group_and_does_not_wait() {
     let (queue, db) = (filled(MemoryQueue::fifo(), 9).await, Database::new(SECOND));
-    let running = Consumer::default().run_batches_until(
+    // The option has no effect at a broker that locks groups.
+    let running = Consumer::default().many_per_key().run_batches_until(
         queue.clone(),
         usize::MAX,
         Duration::MAX,

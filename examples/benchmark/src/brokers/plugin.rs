@@ -76,6 +76,7 @@ pub(super) async fn consume(job: &Arc<Job>) -> Result<(), Failure> {
         };
         let (max, wait) = (job.workload.tasks, Duration::from_secs(1));
         Consumer::default()
+            .many_per_key()
             .run_batches_until(source, max, wait, handler, job.done.notified())
             .await?;
         return Ok(());

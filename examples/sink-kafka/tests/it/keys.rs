@@ -89,3 +89,35 @@ async fn a_stored_retry_releases_no_other_record() {
 
     assert_eq!((report.received, report.given_back), (105, 0));
 }
+
+#[tokio::test]
+async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
+    let (cluster, table) = (backlog(1, 500), Table::default());
+    let (rows, largest) = (table.clone(), watch::Sender::new(0));
+    let size = largest.clone();
+    let handler = async move |all: Vec<Received>| {
+        size.send_modify(|it| *it = all.len().max(*it));
+        if all
+            .iter()
+            .any(|it| (100..120).contains(&it.json::<u32>().unwrap()))
+        {
+            return Err("a bad row".into());
+        }
+        all.iter().try_for_each(|it| rows.insert(it))
+    };
+
+    let consumer = Consumer::default()
+        .many_per_key()
+        .retry_pause(10 * STEP_TIMEOUT);
+    let queue = source(&cluster, json!({}));
+    let report = consumer
+        .run_batches_until(queue, 64, STEP_TIMEOUT, handler, table.has(480))
+        .await
+        .unwrap();
+
+    assert_eq!(table.rows(), Vec::from_iter((0..100).chain(120..500)));
+    assert_eq!(
+        (report.acked, report.retried, *largest.borrow()),
+        (480, 20, 64)
+    );
+}

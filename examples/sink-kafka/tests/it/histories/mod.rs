@@ -39,6 +39,7 @@ const MILLI: Duration = Duration::from_millis(1);
 enum Api {
     Single,
     Batches,
+    ManyPerKey,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -72,7 +73,7 @@ struct Plan {
 
 impl Plan {
     fn draw(seed: u64, rng: &mut Rng) -> Self {
-        let apis = [Api::Single, Api::Batches];
+        let apis = [Api::Single, Api::Batches, Api::ManyPerKey];
         let events = [Event::Restart, Event::Join, Event::RejectCommits];
         Self {
             api: apis[seed as usize % apis.len()],
@@ -135,7 +136,7 @@ impl World {
             all,
         };
         let repeats_key = keys_of(all).len() < all.len();
-        if all.len() > self.plan.size || repeats_key {
+        if all.len() > self.plan.size || repeats_key && self.plan.api != Api::ManyPerKey {
             self.ledger()
                 .faults
                 .push(format!("too many in a call: {all:?}"));
@@ -188,7 +189,17 @@ impl World {
             let ended = match api {
                 Api::Single => {
                     let single = async move |one| handler(vec![one]).await;
-                    consumer.run_until(queue, single, stopped).await
+                    // The option must have no effect here.
+                    consumer
+                        .many_per_key()
+                        .run_until(queue, single, stopped)
+                        .await
+                }
+                Api::ManyPerKey => {
+                    consumer
+                        .many_per_key()
+                        .run_batches_until(queue, size, MILLI, handler, stopped)
+                        .await
                 }
                 Api::Batches => {
                     consumer
@@ -289,7 +300,7 @@ async fn run(seed: u64) {
 
 #[test]
 fn no_unhandled_record_is_committed_or_overtaken_within_its_key() {
-    let seeds = std::env::var("KAFKA_SEEDS").map_or(sized(0..6, 0..24), |range| {
+    let seeds = std::env::var("KAFKA_SEEDS").map_or(sized(0..9, 0..36), |range| {
         let (first, end) = range.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
