@@ -42,6 +42,9 @@ use crate::contract::source::delivery::Delivery;
 const MAX_UNSETTLED_PER_HANDLER: usize = 10;
 /// With batches, a handler receives its next batch while the previous one is being settled.
 const MAX_BATCHED_PER_HANDLER: usize = 2 * MAX_UNSETTLED_PER_HANDLER;
+/// With followers, one batch is handled, the next one waits, and a third covers their receives. More
+/// would let the groups of a partition drift apart, and a restart would repeat the difference.
+const BATCHES_WITH_FOLLOWERS: usize = 3;
 /// During a shutdown, a group continues only if twice its last handler's time remains, plus this
 /// time for a settlement. The deadline would otherwise cancel a handler that need not have started.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
@@ -74,6 +77,8 @@ pub(super) struct Deliveries<H> {
     /// The number of occupied handlers. A delivery occupies its handler for as long as it keeps its
     /// group busy, because the group's next delivery takes the handler over.
     handlers: usize,
+    /// Whether the source limits the deliveries that wait behind their groups.
+    is_limit_delegated: bool,
     started_receives: u64,
     ended_receives: u64,
     /// The deadline of the shutdown, once that has begun.
@@ -108,6 +113,7 @@ impl<H: Handler> Deliveries<H> {
             events,
             active: 0,
             handlers: 0,
+            is_limit_delegated: false,
             started_receives: 0,
             ended_receives: 0,
             deadline: None,
@@ -138,18 +144,38 @@ impl<H: Handler> Deliveries<H> {
         self.streaks.health(is_consuming, &self.breaker)
     }
 
-    /// Returns when the next receive can start, and its size.
-    pub(super) fn next_receive(&mut self, now: Instant) -> Next {
-        let concurrency = self.context.settings.concurrency.get();
-        let unsettled = self.active + self.ready.len() + self.groups.waiting();
+    fn max_unsettled(&self) -> usize {
         let per_handler = match self.broker.batches_groups {
             true => MAX_BATCHED_PER_HANDLER,
             false => MAX_UNSETTLED_PER_HANDLER,
         };
+        per_handler.saturating_mul(self.context.settings.concurrency.get())
+    }
+
+    /// Offers the source to limit the unsettled deliveries itself. Call it whenever the number of
+    /// held deliveries may have changed, because those must not keep a probe from arriving.
+    pub(super) fn delegate_limit(&mut self, subscription: &dyn Subscription) {
+        let limit = match &self.followers {
+            Some(it) if self.broker.overlaps_acks => {
+                it.batch_size.saturating_mul(BATCHES_WITH_FOLLOWERS)
+            }
+            _ => self.max_unsettled(),
+        };
+        let limit = NonZeroUsize::new(limit.saturating_add(self.held.len()));
+        self.is_limit_delegated = limit.is_some_and(|it| subscription.limit_unsettled(it));
+    }
+
+    /// Returns when the next receive can start, and its size.
+    pub(super) fn next_receive(&mut self, now: Instant) -> Next {
+        let concurrency = self.context.settings.concurrency.get();
+        let waiting = if self.is_limit_delegated {
+            0
+        } else {
+            self.groups.waiting()
+        };
+        let unsettled = self.active + self.ready.len() + waiting;
         // A log-based broker must not be read any further until the pending releases have finished.
-        if unsettled >= concurrency.saturating_mul(per_handler)
-            || self.groups.has_pending_releases()
-        {
+        if unsettled >= self.max_unsettled() || self.groups.has_pending_releases() {
             return Next::Later;
         }
 

@@ -115,6 +115,7 @@ impl<H: Handler> Driver<H> {
             let deadline = requested.and_then(|deadline| self.stop_by(deadline, now));
 
             let due = self.deliveries.advance(now);
+            self.deliveries.delegate_limit(&*self.subscription);
             self.report_health();
             let next_receive = self.start_receives(now);
             if self.is_ending() && self.receiving.is_empty() && self.deliveries.are_finished() {

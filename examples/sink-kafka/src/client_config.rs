@@ -194,9 +194,11 @@ impl TopicClient {
         // leaves. User properties can override both.
         client
             .set("client.id", "sink-kafka")
-            .set("queued.max.messages.kbytes", "16384")
+            .set("queued.max.messages.kbytes", "4096")
             // By default, a full queue stops fetching for a second, in which a consumer can empty it.
-            .set("fetch.queue.backoff.ms", "50")
+            .set("fetch.queue.backoff.ms", "10")
+            // A resumed partition waits for the open fetch of the idle ones.
+            .set("fetch.wait.max.ms", "100")
             .set("partition.assignment.strategy", "cooperative-sticky");
         // The topic existed when the source opened, so report it as deleted without waiting the
         // default 30 s for metadata to propagate.

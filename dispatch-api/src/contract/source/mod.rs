@@ -169,6 +169,16 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// default does nothing.
     fn limit_wait(&self, _limit: Duration) {}
 
+    /// Asks the source to keep about `limit` deliveries unsettled, and returns whether it will. A
+    /// later call replaces the limit. This method must return immediately. Default: false.
+    ///
+    /// A consumer otherwise stops receiving at that limit, which one group's backlog can fill. A
+    /// source with partitions can instead withhold the messages of that partition alone, and exceed
+    /// the limit by a bounded amount for the others.
+    fn limit_unsettled(&self, _limit: NonZeroUsize) -> bool {
+        false
+    }
+
     /// Whether a message has used up its attempts, and the source has failed to store its dead letter.
     /// A consumer is then not healthy, and does not consider the queue empty. This method must
     /// return immediately. Default: false.

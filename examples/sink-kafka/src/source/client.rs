@@ -17,6 +17,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, Message as _};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::Settings;
 use super::ends::Ends;
@@ -28,6 +29,10 @@ use crate::errors;
 
 /// The delay before a failed rewind is retried.
 const SEEK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The size of the source's buffer, as a multiple of the client's queue and at most.
+const QUEUES_PER_BUFFER: usize = 8;
+const MAX_BUFFER_BYTES: usize = 32 << 20;
 
 /// The offset and metadata to commit for one partition.
 pub(super) struct Position {
@@ -70,8 +75,15 @@ impl Member {
             );
         });
 
+        let mut config = settings.client.consumer(&settings.group);
+        let queue_kb = config
+            .get("queued.max.messages.kbytes")
+            .and_then(|it| it.parse().ok());
+        let buffer_bytes = queue_kb
+            .unwrap_or(usize::MAX)
+            .saturating_mul(QUEUES_PER_BUFFER * 1_024);
         let context = Context {
-            offsets: Mutex::default(),
+            offsets: Mutex::new(Offsets::new(buffer_bytes.min(MAX_BUFFER_BYTES))),
             wakeup: Notify::new(),
             topic_ids: Mutex::default(),
             topic_ids_changed: Notify::new(),
@@ -80,7 +92,6 @@ impl Member {
             may_be_disconnected: AtomicBool::new(false),
         };
 
-        let mut config = settings.client.consumer(&settings.group);
         // Enable the metadata debug log, from which `TopicIds::in_log` reads the topic's id.
         let debug = match config.get("debug").map(str::trim) {
             None | Some("") => "metadata".to_owned(),
@@ -127,7 +138,7 @@ impl Member {
             let event = tokio::select! {
                 biased;
                 () = context.topic_ids_changed.notified() => continue,
-                () = tokio::time::sleep(SEEK_INTERVAL), if !is_rewound => continue,
+                () = async { tokio::time::sleep(SEEK_INTERVAL).await }, if !is_rewound => continue,
                 event = self.consumer().recv() => event,
             };
             let message = match event {
@@ -310,28 +321,23 @@ impl Member {
         read.unwrap_or(Err(KafkaError::Canceled))
     }
 
-    /// Stops fetching from all assigned partitions, including those assigned since the last call.
-    pub(super) fn pause(&self) -> KafkaResult<()> {
+    /// Pauses the partitions for which the buffer has no room, and resumes the others.
+    pub(super) fn throttle(&self) -> KafkaResult<()> {
         let context = self.consumer().context();
-        let mut running = partitions(&self.consumer().assignment()?);
-        running.retain(|partition| !context.offsets().paused.contains(partition));
-        if !running.is_empty() {
-            self.consumer().pause(&list(&self.topic, &running))?;
-            context.offsets().paused.extend(running);
-        }
-        Ok(())
-    }
-
-    /// Resumes fetching from the paused partitions only. Resuming a partition that is not paused
-    /// would reset it to the offset at which it started.
-    pub(super) fn resume(&self) -> KafkaResult<()> {
-        let context = self.consumer().context();
-        let paused = context.offsets().paused.clone();
-        self.consumer().resume(&list(&self.topic, &paused))?;
         let mut offsets = context.offsets();
-        offsets
-            .paused
-            .retain(|partition| !paused.contains(partition));
+        let crowded = offsets.buffer.crowded(Instant::now());
+        // Resuming a partition that is not paused would reset it to the offset at which it started.
+        let (to_pause, to_resume) = (&crowded - &offsets.paused, &offsets.paused - &crowded);
+        drop(offsets);
+
+        if !to_pause.is_empty() {
+            self.consumer().pause(&list(&self.topic, &to_pause))?;
+            context.offsets().paused.extend(to_pause);
+        }
+        if !to_resume.is_empty() {
+            self.consumer().resume(&list(&self.topic, &to_resume))?;
+            context.offsets().paused = crowded;
+        }
         Ok(())
     }
 
@@ -376,8 +382,8 @@ impl Member {
 /// The state shared by a subscription and its client's callbacks.
 pub(super) struct Context {
     offsets: Mutex<Offsets>,
-    /// Wakes a waiting receive when a record is put back, the group assigns partitions, or the
-    /// subscription is closed.
+    /// Wakes a waiting receive when a record may have become due, the group assigns partitions, or
+    /// the subscription is closed.
     pub(super) wakeup: Notify,
     topic_ids: Mutex<TopicIds>,
     topic_ids_changed: Notify,
@@ -470,6 +476,9 @@ impl ConsumerContext for Context {
 
     fn post_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         if let Rebalance::Assign(assigned) = rebalance {
+            for partition in partitions(assigned) {
+                self.offsets().buffer.set_assigned(partition, true);
+            }
             self.topic_ids().assigned(partitions(assigned));
             self.topic_ids_changed.notify_one();
             self.offsets().has_joined = true;

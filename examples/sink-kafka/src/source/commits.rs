@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::client::Position;
-use super::offsets::Place;
+use super::place::Place;
 use crate::errors;
 
 /// The delay before retrying a commit that was rejected because the group is rebalancing.
@@ -23,7 +23,13 @@ impl Shared {
     /// Concurrent settlements may commit in any order. Each request carries the offsets of all
     /// partitions as of the time when it is made, so a committed offset never moves backwards.
     pub(super) fn commit(self: &Arc<Self>, place: Place) -> JoinHandle<Result<(), SettleError>> {
-        let done = self.context.offsets().done(place);
+        let mut offsets = self.context.offsets();
+        let done = offsets.done(place);
+        if offsets.buffer.needs_refill(place.partition) {
+            self.context.wakeup.notify_one();
+        }
+        drop(offsets);
+
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             match done {
@@ -33,6 +39,7 @@ impl Shared {
                 Some(true) => {
                     let time_limit = shared.settings.client.timeout;
                     let committed = timeout(time_limit, shared.send_commit(place)).await;
+                    shared.context.offsets().is_commit_failing = !matches!(committed, Ok(Ok(())));
                     committed.unwrap_or_else(|_| Err(errors::timeout().into()))
                 }
             }

@@ -10,7 +10,7 @@ use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
-use super::offsets::Place;
+use super::place::Place;
 use super::record::StoredRecord;
 use crate::client_config::TopicClient;
 use crate::options::is_topic;
@@ -116,7 +116,7 @@ impl Shared {
     pub(super) fn has_pending_dead_letters(&self) -> bool {
         let policy = self.dead_letter.as_ref();
         policy.is_some_and(|it| it.has_failed.load(Ordering::Relaxed))
-            && self.context.offsets().has_spent()
+            && self.context.offsets().buffer.has_spent()
     }
 
     /// Moves a record that has used up its attempts in the background, so that no receive waits for

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::copies::Retries;
-use super::offsets::Place;
+use super::place::Place;
 use super::record::StoredRecord;
 use crate::errors;
 
@@ -105,7 +105,7 @@ impl KafkaDelivery {
         if !offsets.is_held(self.place) {
             return Err(SettleError::Lost(None));
         }
-        offsets.delay(
+        offsets.buffer.delay(
             self.place,
             Instant::now() + REDELIVERY_DELAY,
             Arc::new(record),

@@ -1,5 +1,6 @@
 //! `KafkaSource`: consumes a topic.
 
+mod buffer;
 mod client;
 mod commits;
 mod copies;
@@ -8,6 +9,8 @@ mod delivery;
 mod ends;
 mod offsets;
 mod partitions;
+mod place;
+mod poll;
 mod receive;
 mod record;
 mod topic_id;
@@ -33,7 +36,8 @@ use tokio::sync::watch;
 use self::client::{Context, Member};
 use self::copies::Retries;
 use self::dead_letter::DeadLetter;
-use self::receive::{KafkaSubscription, run_idle_polls};
+use self::poll::run_idle_polls;
+use self::receive::KafkaSubscription;
 use crate::client_config::{Start, TopicClient};
 use crate::options::SourceOptions;
 use crate::writer::Writer;
@@ -101,8 +105,6 @@ struct Shared {
     /// Held while the consumer is polled. It stores an error that no receive has returned yet,
     /// because librdkafka reports some errors only once.
     polling: tokio::sync::Mutex<Option<KafkaError>>,
-    /// Held while a receive takes records, so that concurrent receives each get consecutive ones.
-    taking: Mutex<()>,
     /// How long a receive waits. Just after joining the group it always waits for the configured
     /// time, because the first fetch can be slow.
     wait: Mutex<Duration>,
@@ -239,7 +241,6 @@ impl Source for KafkaSource {
             left: member.left(),
             member: Mutex::new(Some(member)),
             polling: tokio::sync::Mutex::default(),
-            taking: Mutex::default(),
             wait: Mutex::new(self.settings.wait),
             is_batch_run: AtomicBool::new(false),
             full_buffer_log: RateLimitedLog::new(),

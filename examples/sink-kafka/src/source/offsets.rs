@@ -7,6 +7,8 @@ use std::time::Duration;
 use dispatch_api::consume::{Lease, LeaseExtender};
 use tokio::time::Instant;
 
+use super::buffer::Buffer;
+use super::place::Place;
 use super::record::StoredRecord;
 
 /// The committed offset of a partition whose starting position has not been committed.
@@ -14,14 +16,6 @@ const NO_OFFSET: i64 = -1;
 
 /// The time within which the second lookup of a partition's beginning takes effect.
 const MAX_RESET_DELAY: Duration = Duration::from_secs(30);
-
-/// Identifies a record within one assignment of its partition to this member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
-    pub(super) partition: i32,
-    offset: i64,
-    assignment: u64,
-}
 
 /// The state of a partition, from its first record or its starting position until it is revoked.
 struct Partition {
@@ -35,9 +29,8 @@ struct Partition {
     consumed: i64,
     /// The offset that the brokers have confirmed as committed.
     committed: i64,
-    /// Set when a record is put back. To preserve order, no record of the partition is delivered
-    /// before this time.
-    blocked_until: Option<Instant>,
+    /// The offset at which this assignment began.
+    began: i64,
     /// Records before this offset are skipped. It is cleared when the first record is taken.
     start: Option<i64>,
     first: Option<FirstRecord>,
@@ -52,14 +45,12 @@ struct FirstRecord {
 }
 
 /// The state of all records that one subscription has taken from the client.
-#[derive(Default)]
 pub(super) struct Offsets {
     partitions: BTreeMap<i32, Partition>,
     assignments: u64,
-    /// The records that are buffered for delivery, each with the time at which it becomes due.
-    waiting: BTreeMap<Place, (Instant, Arc<StoredRecord>)>,
-    /// The records that have used up their attempts, and wait for their dead letters.
-    spent: BTreeSet<Place>,
+    pub(super) buffer: Buffer,
+    /// Whether the latest commit has failed.
+    pub(super) is_commit_failing: bool,
     /// The assigned partitions from which the client is not fetching.
     pub(super) paused: BTreeSet<i32>,
     /// Whether the group has assigned this member its partitions, and no rebalance is under way.
@@ -69,6 +60,18 @@ pub(super) struct Offsets {
 }
 
 impl Offsets {
+    pub(super) fn new(buffer_bytes: usize) -> Self {
+        Self {
+            partitions: BTreeMap::new(),
+            assignments: 0,
+            buffer: Buffer::new(buffer_bytes),
+            is_commit_failing: false,
+            paused: BTreeSet::new(),
+            has_joined: false,
+            is_closed: false,
+        }
+    }
+
     /// Starts tracking a record that the client returned. Returns `None` if the subscription is
     /// closed.
     pub(super) fn take(&mut self, partition: i32, offset: i64) -> Option<Place> {
@@ -93,7 +96,7 @@ impl Offsets {
         if let Some(earlier) = known.unsettled.insert(offset, None) {
             // The client returned this offset again. Cancel the earlier delivery, so that the
             // record is in flight only once.
-            self.waiting.remove(&place);
+            self.buffer.remove(place);
             if let Some(extender) = earlier {
                 extender.lose();
             }
@@ -111,7 +114,7 @@ impl Offsets {
                 unsettled: BTreeMap::new(),
                 consumed: offset,
                 committed: offset,
-                blocked_until: None,
+                began: offset,
                 start: None,
                 first: None,
             }
@@ -178,15 +181,7 @@ impl Offsets {
     /// Counts a record as buffered until it is done. Returns `false` if it is already marked, or if
     /// this subscription no longer holds it.
     pub(super) fn mark_spent(&mut self, place: Place) -> bool {
-        self.is_held(place) && self.spent.insert(place)
-    }
-
-    pub(super) fn has_postponed(&self) -> bool {
-        self.waiting.values().any(|(_, record)| record.is_postponed)
-    }
-
-    pub(super) fn has_spent(&self) -> bool {
-        !self.spent.is_empty()
+        self.is_held(place) && self.buffer.mark_spent(place)
     }
 
     /// Returns the record's partition, if this subscription can still settle the record.
@@ -216,13 +211,13 @@ impl Offsets {
     /// Marks a record as done, and returns whether that advanced the committable offset of its
     /// partition. Returns `None` if this subscription no longer holds the record.
     pub(super) fn done(&mut self, place: Place) -> Option<bool> {
-        self.spent.remove(&place);
         let partition = self.held_partition(place)?;
         partition.unsettled.remove(&place.offset);
         let first = partition.unsettled.keys().next().copied();
         let consumed = first.unwrap_or(partition.next).max(partition.consumed);
         let has_advanced = consumed > partition.consumed;
         partition.consumed = consumed;
+        self.buffer.remove(place);
         Some(has_advanced)
     }
 
@@ -268,69 +263,36 @@ impl Offsets {
             return false;
         };
         partition.unsettled.insert(place.offset, None);
-        partition.blocked_until = partition.blocked_until.max(Some(due));
-        self.delay(place, due, record);
+        self.buffer.put_back(place, due, record);
         true
     }
 
-    /// Buffers a record until `due`, without blocking its partition.
-    pub(super) fn delay(&mut self, place: Place, due: Instant, record: Arc<StoredRecord>) {
-        self.waiting.insert(place, (due, record));
+    /// Whether so many handled records are uncommitted that no more may be delivered. This bounds
+    /// the records that a crash repeats.
+    pub(super) fn awaits_commit(&self) -> bool {
+        let uncommitted = self
+            .partitions
+            .values()
+            .map(|it| it.consumed - it.committed.max(it.began));
+        usize::try_from(uncommitted.sum::<i64>()).is_ok_and(|it| it >= self.buffer.max_deliveries())
     }
 
-    /// Removes and returns the next record that is due.
-    pub(super) fn due(&mut self, now: Instant) -> Option<(Place, Arc<StoredRecord>)> {
-        let mut waiting = self.waiting.iter();
-        let (place, _) = waiting.find(|(place, (due, _))| self.due_of(place, *due) <= now)?;
-        let place = *place;
-        let (_, record) = self.waiting.remove(&place)?;
-        Some((place, record))
-    }
-
-    /// Counts the records that [`Offsets::due`] would return now.
-    pub(super) fn count_due(&self, now: Instant) -> usize {
-        let waiting = self.waiting.iter();
-        waiting
-            .filter(|(place, (due, _))| self.due_of(place, *due) <= now)
-            .count()
-    }
-
-    /// Returns the time at which the next record becomes due.
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        let waiting = self.waiting.iter();
-        waiting
-            .map(|(place, (due, _))| self.due_of(place, *due))
-            .min()
-    }
-
-    fn due_of(&self, place: &Place, due: Instant) -> Instant {
-        let partition = self.partitions.get(&place.partition);
-        let blocked_until = partition.and_then(|partition| partition.blocked_until);
-        blocked_until.map_or(due, |until| until.max(due))
-    }
-
-    /// Whether the record's partition is blocked by a record that was put back.
-    pub(super) fn is_blocked(&self, place: Place, now: Instant) -> bool {
-        self.due_of(&place, now) > now
-    }
-
-    /// Returns the number of buffered records, and the number of those whose own delay has passed.
-    pub(super) fn waiting(&self, now: Instant) -> (usize, usize) {
-        let waiting = self.waiting.values();
-        let ready = waiting.filter(|(due, _)| *due <= now).count();
-        (self.waiting.len() + self.spent.len(), ready)
+    /// Returns an upper bound on the records that can be delivered now.
+    pub(super) fn count_due(&mut self, now: Instant) -> usize {
+        let due = self.buffer.count_due(now);
+        if self.awaits_commit() { 0 } else { due }
     }
 
     /// Forgets a partition that the group has revoked, including whether it was paused.
     pub(super) fn revoke(&mut self, partition: i32) {
         self.paused.remove(&partition);
+        self.buffer.set_assigned(partition, false);
         self.forget(partition);
     }
 
     /// Discards the state and buffered records of a partition, and marks its leases as lost.
     pub(super) fn forget(&mut self, partition: i32) {
-        self.waiting.retain(|place, _| place.partition != partition);
-        self.spent.retain(|place| place.partition != partition);
+        self.buffer.forget(partition);
         let gone = self.partitions.remove(&partition);
         let unsettled = gone.into_iter().flat_map(|gone| gone.unsettled);
         for extender in unsettled.filter_map(|(_, extender)| extender) {
@@ -356,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_partition_is_consumed_up_to_the_first_record_that_is_not_done() {
-        let mut offsets = Offsets::default();
+        let mut offsets = Offsets::new(usize::MAX);
         let [first, second, third, last] = taken(&mut offsets, 0, [4, 5, 6, 9]);
         let [other] = taken(&mut offsets, 1, [7]);
         for (place, has_advanced, expected) in [
@@ -382,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_record_of_an_earlier_assignment_cannot_be_settled() {
-        let mut offsets = Offsets::default();
+        let mut offsets = Offsets::new(usize::MAX);
         let [early] = taken(&mut offsets, 0, [4]);
         let lease = offsets.hold(early);
         offsets.revoke(0);
@@ -395,7 +357,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_starts_again_is_committed_from_its_new_beginning() {
-        let mut offsets = Offsets::default();
+        let mut offsets = Offsets::new(usize::MAX);
         let [done, running] = taken(&mut offsets, 0, [40, 41]);
         assert_eq!(offsets.done(done), Some(true));
         offsets.committed(&[(0, 41)]);
@@ -407,7 +369,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_record_that_is_put_back_is_delivered_before_later_ones() {
-        let mut offsets = Offsets::default();
+        let mut offsets = Offsets::new(usize::MAX);
         let (now, record) = (Instant::now(), Arc::<StoredRecord>::default());
         let later = now + Duration::from_secs(1);
         let [first, second, third] = taken(&mut offsets, 0, [1, 2, 3]);
@@ -415,23 +377,22 @@ mod tests {
         for (place, due) in [(second, now), (first, later), (other, now)] {
             assert!(offsets.put_back(place, due, Arc::clone(&record)));
         }
-        assert!(offsets.is_blocked(third, now) && !offsets.is_blocked(other, now));
-        assert_eq!(offsets.due(now).unwrap().0, other);
-        assert!(offsets.due(now).is_none());
-        assert_eq!(offsets.next_due(), Some(later));
-        assert_eq!(offsets.due(later).unwrap().0, first);
-        assert_eq!(offsets.due(later).unwrap().0, second);
+        offsets.buffer.push(third, Arc::clone(&record));
+        let delivered = [now, now, later, later].map(|at| Some(offsets.buffer.pop(at)?.place));
+        assert_eq!(delivered, [Some(other), None, Some(first), Some(second)]);
         // The earlier records are not done, so the offset does not advance. A record that is only
         // delayed does not block its partition.
         assert_eq!(offsets.done(third), Some(false));
-        offsets.delay(other, later, record);
-        assert!(!offsets.is_blocked(other, now));
+        offsets.buffer.delay(other, later, Arc::clone(&record));
+        let [next] = taken(&mut offsets, 1, [2]);
+        offsets.buffer.push(next, record);
+        assert_eq!(offsets.buffer.pop(now).unwrap().place, next);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_late_return_to_the_first_record_is_followed_as_a_truncation() {
         for (delay, expected) in [(Duration::ZERO, Some(2)), (MAX_RESET_DELAY, None)] {
-            let mut offsets = Offsets::default();
+            let mut offsets = Offsets::new(usize::MAX);
             assert_eq!(offsets.undo_reset(0, 0, Some(7)), None);
             taken(&mut offsets, 0, [0, 1]);
 
@@ -442,13 +403,15 @@ mod tests {
 
     #[test]
     fn a_refetched_record_cancels_its_earlier_lease_and_buffered_copy() {
-        let mut offsets = Offsets::default();
+        let mut offsets = Offsets::new(usize::MAX);
         let places = taken(&mut offsets, 0, [1, 2]);
         let lease = offsets.hold(places[0]);
-        offsets.delay(places[1], Instant::now(), Arc::default());
+        offsets
+            .buffer
+            .delay(places[1], Instant::now(), Arc::default());
         assert_eq!(taken(&mut offsets, 0, [1, 2]), places);
         assert!(lease.is_lost());
-        assert!(offsets.next_due().is_none());
+        assert_eq!(offsets.count_due(Instant::now()), 0);
         assert!(!offsets.hold(places[0]).is_lost());
         assert_eq!(offsets.done(places[0]), Some(true));
     }

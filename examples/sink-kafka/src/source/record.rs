@@ -29,6 +29,8 @@ pub(super) struct StoredRecord {
     pub(super) redelivery: Option<Redelivery>,
     /// Whether the record is retried in place, after a delay that a batch run would not wait for.
     pub(super) is_postponed: bool,
+    /// An estimate of the record's memory, in bytes.
+    pub(super) size: usize,
 }
 
 impl StoredRecord {
@@ -53,7 +55,14 @@ impl StoredRecord {
             Timestamp::CreateTime(_) | Timestamp::NotAvailable => None,
         };
 
+        let header_bytes = headers
+            .iter()
+            .map(|(name, value)| 64 + name.len() + value.as_ref().map_or(0, Bytes::len));
         Self {
+            size: size_of::<Self>()
+                + message.key_len()
+                + message.payload_len()
+                + header_bytes.sum::<usize>(),
             id: format!("{topic}/{partition}/{offset}"),
             key: message.key().map(Bytes::copy_from_slice),
             payload: message.payload().map(Bytes::copy_from_slice),

@@ -5,7 +5,8 @@ use std::future::ready;
 use std::time::Duration;
 
 use dispatch_api::consume::{
-    Consumer, ConsumerHealth, Delivery, Received, Settlement, Source as _, Stop, SubscriptionPlan,
+    Consumer, ConsumerHealth, Delivery, Received, Settlement, Source as _, Stop, Subscription,
+    SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
@@ -93,6 +94,22 @@ async fn a_consumer_is_not_healthy_while_its_buffer_is_full_of_delayed_copies() 
     }
 }
 
+/// A buffer that a few dozen records fill.
+const SMALL_BUFFER: [(&str, i64); 1] = [("queued.max.messages.kbytes", 1)];
+
+/// Makes the subscription withhold records until their partitions are paused.
+async fn fill_buffer(subscription: &dyn Subscription) {
+    subscription.limit_unsettled(max(1));
+    let mut held = vec![next(subscription).await];
+    for _ in 0..3 {
+        held.extend(subscription.receive(max(100)).await.unwrap());
+    }
+    for delivery in held {
+        delivery.give_back().await.unwrap();
+    }
+    subscription.limit_unsettled(max(usize::MAX));
+}
+
 /// Stores 300 records with distinct keys, spread over all partitions, and returns their bodies.
 fn put_three_hundred(cluster: &Cluster) -> BTreeSet<String> {
     let all: BTreeSet<String> = (0..300).map(|number| format!("quay-{number}")).collect();
@@ -109,15 +126,14 @@ fn body(delivery: &dyn Delivery) -> String {
 async fn a_backlog_that_is_repeatedly_paused_and_resumed_is_delivered_once() {
     let cluster = Cluster::start(3);
     let all = put_three_hundred(&cluster);
-    let subscription = open(&cluster, &[]).await;
+    let subscription = open(&cluster, &SMALL_BUFFER).await;
     let mut came = Vec::new();
     while came.len() < all.len() {
+        fill_buffer(&*subscription).await;
         for delivery in take(&*subscription, 100).await {
             came.push(body(&*delivery));
             delivery.ack().await.unwrap();
         }
-        // Long enough for an idle poll to buffer records and pause the partitions.
-        tokio::time::sleep(Duration::from_millis(1_200)).await;
     }
     assert_nothing_arrives(&*subscription).await;
     came.sort();
@@ -164,9 +180,8 @@ async fn a_receive_without_a_wait_is_not_empty_while_a_record_is_available() {
 async fn a_partition_revoked_while_paused_is_consumed_when_it_is_assigned_again() {
     let cluster = Cluster::start(2);
     let all = put_three_hundred(&cluster);
-    let first = open(&cluster, &[]).await;
-    // Allow time to join the group and to buffer records until the partitions are paused.
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    let first = open(&cluster, &SMALL_BUFFER).await;
+    fill_buffer(&*first).await;
     let second = open(&cluster, &[]).await;
     drop(next(&*second).await);
     second.close().await;

@@ -121,3 +121,68 @@ async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
         (480, 20, 64)
     );
 }
+
+#[tokio::test]
+async fn a_partitions_backlog_does_not_stop_another_partition() {
+    const OTHER: u32 = 9_999;
+    let (cluster, table) = (backlog(2, 2_000), Table::default());
+    let rows = table.clone();
+    let handler = async move |received: Received| {
+        // The backlog stands still until the other key has been handled.
+        if received.body() == "1" {
+            rows.has(2).await;
+        }
+        rows.insert(&received)
+    };
+    // The backlog exceeds this buffer many times.
+    let queue = source(
+        &cluster,
+        json!({"properties": {"queued.max.messages.kbytes": 16}}),
+    );
+
+    let stop = async {
+        table.has(1).await;
+        put(&cluster, &[(b"d", OTHER.to_string().as_bytes())], &[]);
+        table.has(2_001).await;
+    };
+    Consumer::default()
+        .run_until(queue, handler, stop)
+        .await
+        .unwrap();
+
+    assert_eq!(
+        table.rows(),
+        Vec::from_iter([0, OTHER].into_iter().chain(1..2_000))
+    );
+}
+
+#[tokio::test]
+async fn a_consumer_whose_commits_fail_stops_and_is_unhealthy_until_one_succeeds() {
+    let (cluster, table) = (backlog(1, 200), Table::default());
+    crate::positions::reject_commits(&cluster, 10_000);
+    let (rows, consumer) = (table.clone(), Consumer::default().concurrency(2));
+    let handler = async move |received| rows.insert(&received);
+    let mut health = consumer.health();
+
+    let stop = async {
+        table.has(20).await;
+        let stalled = health.wait_for(|it| it.as_str() == "not_consuming");
+        timeout(STEP_TIMEOUT, stalled).await.unwrap().unwrap();
+        assert!(table.rows().len() <= 40);
+
+        cluster
+            .mock
+            .clear_request_errors(RDKafkaApiKey::OffsetCommit);
+        table.has(200).await;
+        timeout(STEP_TIMEOUT, health.wait_for(|it| it.as_str() == "ok"))
+            .await
+            .unwrap()
+            .unwrap();
+    };
+    consumer
+        .run_until(source(&cluster, json!({})), handler, stop)
+        .await
+        .unwrap();
+
+    assert_eq!(table.rows(), Vec::from_iter(0..200));
+}

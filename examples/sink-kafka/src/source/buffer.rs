@@ -1,0 +1,345 @@
+//! The records between the client and a receive: which one is delivered next, and which partitions
+//! must pause.
+//!
+//! The client has one queue for all partitions. To reach the others, the source moves the backlog of
+//! a busy partition here, and pauses that partition once it has too much. Pausing discards what the
+//! client has prefetched, so this buffer is several times as large as the client's.
+//!
+//! Bytes and deliveries are shared by one rule: a partition may always have its equal share of the
+//! limit, and more while the total is below the limit. The total thus stays below twice the limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::place::Place;
+use super::record::StoredRecord;
+
+/// All partitions pause when this many records wait for a retry or a dead letter.
+const MAX_WAITING: usize = 1_000;
+/// They resume at this number, so that the client does not fetch again for every record.
+const RESUME_WAITING: usize = MAX_WAITING - 64;
+/// A crowded partition resumes when its bytes have shrunk by this factor.
+const RESUME_DIVISOR: usize = 4;
+/// A waiting receive is woken each time this fraction of the deliveries has ended.
+const REFILL_DIVISOR: usize = 10;
+
+pub(super) struct Buffered {
+    pub(super) place: Place,
+    pub(super) record: Arc<StoredRecord>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The records that have no delay of their own, by offset.
+    ready: BTreeMap<i64, Buffered>,
+    bytes: usize,
+    /// The offsets of the deliveries in flight.
+    delivered: BTreeSet<i64>,
+    /// Set when a record is put back. To preserve order, no record is delivered before this time.
+    blocked_until: Option<Instant>,
+    /// Set while the partition is paused for its size.
+    resume_at_bytes: Option<usize>,
+    /// The number of the partition's latest delivery.
+    served: u64,
+}
+
+struct Delayed {
+    due: Instant,
+    record: Arc<StoredRecord>,
+}
+
+/// An amount that the partitions share.
+#[derive(Clone, Copy)]
+struct Budget {
+    limit: usize,
+    used: usize,
+    share: usize,
+}
+
+impl Budget {
+    fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            used: 0,
+            share: limit,
+        }
+    }
+
+    fn divide(&mut self, partitions: usize) {
+        self.share = self.limit.div_ceil(partitions.max(1));
+    }
+
+    fn room(self, own: usize) -> usize {
+        self.limit
+            .saturating_sub(self.used)
+            .max(self.share.saturating_sub(own))
+    }
+}
+
+pub(super) struct Buffer {
+    assigned: BTreeSet<i32>,
+    queues: BTreeMap<i32, Queue>,
+    delayed: BTreeMap<Place, Delayed>,
+    /// No delayed record is due before this time.
+    next_delayed: Option<Instant>,
+    /// The records that have used up their attempts, and wait for their dead letters.
+    spent: BTreeSet<Place>,
+    is_full: bool,
+    bytes: Budget,
+    deliveries: Budget,
+    served: u64,
+    ended_since_delivery: usize,
+}
+
+impl Queue {
+    fn due(&self, deliveries: Budget, now: Instant) -> usize {
+        match self.ready.is_empty() || self.blocked_until > Some(now) {
+            true => 0,
+            false => self.ready.len().min(deliveries.room(self.delivered.len())),
+        }
+    }
+}
+
+impl Buffer {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self {
+            assigned: BTreeSet::new(),
+            queues: BTreeMap::new(),
+            delayed: BTreeMap::new(),
+            next_delayed: None,
+            spent: BTreeSet::new(),
+            is_full: false,
+            bytes: Budget::new(max_bytes),
+            deliveries: Budget::new(usize::MAX),
+            served: 0,
+            ended_since_delivery: 0,
+        }
+    }
+
+    pub(super) fn set_assigned(&mut self, partition: i32, is_assigned: bool) {
+        match is_assigned {
+            true => self.assigned.insert(partition),
+            false => self.assigned.remove(&partition),
+        };
+        self.bytes.divide(self.assigned.len());
+        self.deliveries.divide(self.assigned.len());
+    }
+
+    pub(super) fn max_deliveries(&self) -> usize {
+        self.deliveries.limit
+    }
+
+    pub(super) fn limit_deliveries(&mut self, limit: usize) {
+        self.deliveries.limit = limit;
+        self.deliveries.divide(self.assigned.len());
+    }
+
+    /// Adds a record that is not here yet. Returns whether its partition has room for more.
+    pub(super) fn push(&mut self, place: Place, record: Arc<StoredRecord>) -> bool {
+        let queue = self.queues.entry(place.partition).or_default();
+        queue.bytes += record.size;
+        self.bytes.used += record.size;
+        queue.ready.insert(place.offset, Buffered { place, record });
+        self.bytes.room(queue.bytes) > 0
+    }
+
+    /// Takes a delivered record back, and blocks its partition until `due`.
+    pub(super) fn put_back(&mut self, place: Place, due: Instant, record: Arc<StoredRecord>) {
+        self.remove(place);
+        self.push(place, record);
+        let queue = self.queues.entry(place.partition).or_default();
+        queue.blocked_until = queue.blocked_until.max(Some(due));
+    }
+
+    /// Takes a delivered record back until `due`, without blocking its partition.
+    pub(super) fn delay(&mut self, place: Place, due: Instant, record: Arc<StoredRecord>) {
+        self.remove(place);
+        self.delayed.insert(place, Delayed { due, record });
+        self.next_delayed = Some(self.next_delayed.map_or(due, |other| other.min(due)));
+    }
+
+    /// Counts a record as waiting until it is removed. Returns `false` if it is already marked.
+    pub(super) fn mark_spent(&mut self, place: Place) -> bool {
+        let is_new = !self.spent.contains(&place);
+        self.remove(place);
+        self.spent.insert(place);
+        is_new
+    }
+
+    /// Forgets a record, whatever its state.
+    pub(super) fn remove(&mut self, place: Place) {
+        self.delayed.remove(&place);
+        self.spent.remove(&place);
+        let Some(queue) = self.queues.get_mut(&place.partition) else {
+            return;
+        };
+
+        if queue.delivered.remove(&place.offset) {
+            self.deliveries.used -= 1;
+            self.ended_since_delivery += 1;
+        } else if let Some(Buffered { record, .. }) = queue.ready.remove(&place.offset) {
+            queue.bytes -= record.size;
+            self.bytes.used -= record.size;
+        }
+    }
+
+    /// Forgets all records of a partition.
+    pub(super) fn forget(&mut self, partition: i32) {
+        self.delayed.retain(|place, _| place.partition != partition);
+        self.spent.retain(|place| place.partition != partition);
+        if let Some(queue) = self.queues.remove(&partition) {
+            self.bytes.used -= queue.bytes;
+            self.deliveries.used -= queue.delivered.len();
+        }
+    }
+
+    /// Returns the next record of the partition that has the fewest deliveries in flight, and counts
+    /// it among them.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<Buffered> {
+        self.end_delays(now);
+        let due = self
+            .queues
+            .values_mut()
+            .filter(|it| it.due(self.deliveries, now) > 0);
+        let queue = due.min_by_key(|it| (it.delivered.len(), it.served))?;
+        let (offset, next) = queue.ready.pop_first()?;
+
+        queue.bytes -= next.record.size;
+        self.bytes.used -= next.record.size;
+        self.deliveries.used += usize::from(queue.delivered.insert(offset));
+        self.served += 1;
+        queue.served = self.served;
+        self.ended_since_delivery = 0;
+        Some(next)
+    }
+
+    /// Returns an upper bound on the records that can be delivered now. It is zero only if none can.
+    pub(super) fn count_due(&mut self, now: Instant) -> usize {
+        self.end_delays(now);
+        self.queues
+            .values()
+            .map(|it| it.due(self.deliveries, now))
+            .sum()
+    }
+
+    fn end_delays(&mut self, now: Instant) {
+        if self.next_delayed.is_some_and(|due| due <= now) {
+            let ended = Vec::from_iter(self.delayed.extract_if(.., |_, it| it.due <= now));
+            for (place, Delayed { record, .. }) in ended {
+                self.push(place, record);
+            }
+            self.next_delayed = self.delayed.values().map(|it| it.due).min();
+        }
+    }
+
+    /// Returns the time at which the next delay ends.
+    pub(super) fn next_delayed(&self) -> Option<Instant> {
+        self.next_delayed
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        self.bytes.used > 0
+    }
+
+    pub(super) fn has_deliveries(&self) -> bool {
+        self.deliveries.used > 0
+    }
+
+    pub(super) fn has_postponed(&self) -> bool {
+        let ready = self
+            .queues
+            .values()
+            .flat_map(|it| it.ready.values().map(|it| &it.record));
+        let delayed = self.delayed.values().map(|it| &it.record);
+        delayed.chain(ready).any(|record| record.is_postponed)
+    }
+
+    pub(super) fn has_spent(&self) -> bool {
+        !self.spent.is_empty()
+    }
+
+    /// Whether a waiting receive is worth waking, after a delivery of this partition has ended.
+    pub(super) fn needs_refill(&self, partition: i32) -> bool {
+        let step = self.deliveries.limit / REFILL_DIVISOR;
+        let is_low = |it: &Queue| !it.ready.is_empty() && it.delivered.len() < step;
+        self.has_ready() && self.ended_since_delivery >= step
+            || self.queues.get(&partition).is_some_and(is_low)
+    }
+
+    /// Whether every partition has `count` records here, so that the client has nothing urgent.
+    pub(super) fn is_stocked(&self, count: usize) -> bool {
+        let has_enough = |partition| {
+            self.queues
+                .get(partition)
+                .is_some_and(|it| it.ready.len() >= count)
+        };
+        self.has_ready() && self.assigned.iter().all(has_enough)
+    }
+
+    /// Whether too many records wait for a retry or a dead letter to fetch more.
+    pub(super) fn is_full(&mut self, now: Instant) -> bool {
+        self.end_delays(now);
+        let waiting = self.delayed.len() + self.spent.len();
+        self.is_full = waiting >= MAX_WAITING || self.is_full && waiting > RESUME_WAITING;
+        self.is_full
+    }
+
+    /// Returns the partitions from which the client must not fetch.
+    pub(super) fn crowded(&mut self, now: Instant) -> BTreeSet<i32> {
+        if self.is_full(now) {
+            return self.assigned.clone();
+        }
+
+        let mut crowded = BTreeSet::new();
+        for (partition, queue) in &mut self.queues {
+            queue.resume_at_bytes.take_if(|it| queue.bytes <= *it);
+            if self.bytes.room(queue.bytes) == 0 {
+                queue
+                    .resume_at_bytes
+                    .get_or_insert(queue.bytes / RESUME_DIVISOR);
+            }
+            crowded.extend(queue.resume_at_bytes.map(|_| partition));
+        }
+        crowded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_partition_gets_its_share_and_the_total_stays_below_twice_the_limit() {
+        let mut record = StoredRecord::default();
+        record.size = 10;
+        let (record, now) = (Arc::new(record), Instant::now());
+
+        for partitions in [1, 4, 100] {
+            let mut buffer = Buffer::new(1_000);
+            buffer.limit_deliveries(100);
+            (0..partitions).for_each(|it| buffer.set_assigned(it, true));
+
+            // One endless backlog after another arrives, and no delivery ends.
+            for partition in 0..partitions {
+                for offset in 0.. {
+                    buffer.push(
+                        Place {
+                            partition,
+                            offset,
+                            assignment: 0,
+                        },
+                        Arc::clone(&record),
+                    );
+                    buffer.pop(now);
+                    if buffer.crowded(now).contains(&partition) {
+                        break;
+                    }
+                }
+                assert!(buffer.queues[&partition].delivered.len() >= 100 / partitions as usize);
+            }
+            assert!(buffer.bytes.used < 2_000 && buffer.deliveries.used < 200);
+        }
+    }
+}
