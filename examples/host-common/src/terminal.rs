@@ -118,6 +118,12 @@ fn log_with_default(format: LogFormat, default: Targets) {
         .with(layer)
         .with(WarningWatch)
         .with(filter)
+        // At the level `trace`, the NATS client logs the payloads that it receives.
+        .with(
+            Targets::new()
+                .with_default(Level::TRACE)
+                .with_target("async_nats", Level::DEBUG),
+        )
         .try_init();
 }
 
