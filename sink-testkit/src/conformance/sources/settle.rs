@@ -185,6 +185,10 @@ pub(super) async fn check_settlement_fails(
     };
     queue.inject_always(operation, fault)?;
     let word = context.settle_err(delivery, settlement).await?;
+    // A source without leases may repeat a commit until it is closed, so the fault must last as long.
+    if left > 0 && word == "unknown" && !context.has(Capability::Lease) {
+        queue.close().await?;
+    }
     context.faults()?.clear();
     check_eq("the outcome", &outcome.unwrap_or(word), &word)?;
     if left == 0 {
