@@ -1,12 +1,13 @@
 //! Commits offsets, with one request in flight at a time.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dispatch_api::consume::SettleError;
+use dispatch_api::consume::{SettleError, SourceError};
 use rdkafka::error::RDKafkaErrorCode as Code;
-use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shared;
 use super::client::Position;
@@ -16,90 +17,136 @@ use crate::errors;
 /// The delay before retrying a commit that was rejected because the group is rebalancing.
 const REBALANCE_BACKOFF: Duration = Duration::from_millis(50);
 
+/// A settlement that waits for a commit.
+pub(super) struct Waiter {
+    place: Place,
+    result: oneshot::Sender<Result<(), SettleError>>,
+}
+
+type Committed = oneshot::Receiver<Result<(), SettleError>>;
+
 impl Shared {
     /// Marks a record as done, and commits its partition up to the first record that is not done.
-    /// The commit runs even if the returned handle is dropped.
-    ///
-    /// Concurrent settlements may commit in any order. Each request carries the offsets of all
-    /// partitions as of the time when it is made, so a committed offset never moves backwards.
-    pub(super) fn commit(self: &Arc<Self>, place: Place) -> JoinHandle<Result<(), SettleError>> {
+    /// The commit runs even if the returned future is dropped.
+    pub(super) fn commit(
+        self: &Arc<Self>,
+        place: Place,
+    ) -> impl Future<Output = Result<(), SettleError>> + use<> {
         let mut offsets = self.context.offsets();
-        let done = offsets.done(place);
-        if offsets.buffer.needs_refill(place.partition) {
+        let has_advanced = offsets.done(place);
+        let needs_refill = offsets.buffer.needs_refill(place.partition);
+        drop(offsets);
+        if needs_refill {
+            self.context.wakeup.notify_one();
+        }
+
+        let committed = has_advanced.map(|it| it.then(|| self.join_commit(place)));
+        async move {
+            match committed.ok_or(SettleError::Lost(None))? {
+                // An earlier record is still unsettled. Its commit will cover this record too.
+                None => Ok(()),
+                Some(result) => result
+                    .await
+                    .unwrap_or_else(|_| Err(errors::timeout().into())),
+            }
+        }
+    }
+
+    /// Commits the positions that the brokers have not confirmed, in the background.
+    pub(super) fn repeat_commit(self: &Arc<Self>) -> Option<Committed> {
+        let place = self.context.offsets().all_unconfirmed().next()?;
+        Some(self.join_commit(place))
+    }
+
+    /// Joins the commit that follows the one in flight. Its first waiter starts it.
+    fn join_commit(self: &Arc<Self>, place: Place) -> Committed {
+        let (result, committed) = oneshot::channel();
+        let mut waiters = self.waiters();
+        waiters.push(Waiter { place, result });
+        if waiters.len() == 1 {
+            self.runtime.spawn(Arc::clone(self).run_commit());
+        }
+        committed
+    }
+
+    async fn run_commit(self: Arc<Self>) {
+        let deadline = Instant::now() + self.settings.client.timeout;
+        let guard = timeout_at(deadline, Arc::clone(&self.committing).lock_owned()).await;
+        let mut waiters = std::mem::take(&mut *self.waiters());
+        let sent = async { timeout_at(deadline, self.send_commit(guard?, &mut waiters)).await };
+        let result = sent.await.unwrap_or_else(|_| Err(errors::timeout().into()));
+
+        let mut offsets = self.context.offsets();
+        offsets.is_commit_failing = result.is_err();
+        if offsets.buffer.has_ready() {
             self.context.wakeup.notify_one();
         }
         drop(offsets);
 
-        let shared = Arc::clone(self);
-        self.runtime.spawn(async move {
-            match done {
-                None => Err(SettleError::Lost(None)),
-                // An earlier record is still unsettled. Its commit will cover this record too.
-                Some(false) => Ok(()),
-                Some(true) => {
-                    let time_limit = shared.settings.client.timeout;
-                    let committed = timeout(time_limit, shared.send_commit(place)).await;
-                    shared.context.offsets().is_commit_failing = !matches!(committed, Ok(Ok(())));
-                    committed.unwrap_or_else(|_| Err(errors::timeout().into()))
-                }
-            }
-        })
+        for waiter in waiters {
+            drop(waiter.result.send(result.clone()));
+        }
     }
 
-    /// Commits the positions that the brokers have not confirmed, in the background.
-    pub(super) fn repeat_commit(self: &Arc<Self>) -> Option<JoinHandle<()>> {
-        let place = self.context.offsets().any_unconfirmed()?;
-        let (shared, time_limit) = (Arc::clone(self), self.settings.client.timeout);
-        let committing = async move { drop(timeout(time_limit, shared.send_commit(place)).await) };
-        Some(self.runtime.spawn(committing))
-    }
-
-    async fn send_commit(&self, place: Place) -> Result<(), SettleError> {
+    async fn send_commit(
+        &self,
+        mut guard: OwnedMutexGuard<()>,
+        waiters: &mut Vec<Waiter>,
+    ) -> Result<(), SettleError> {
         loop {
-            let guard = Arc::clone(&self.committing).lock_owned().await;
-            let positions = self.uncommitted(place);
-            let (Some(positions), Ok(member)) = (positions, self.member()) else {
-                return Err(self.not_committed(Code::AssignmentLost));
-            };
-            if positions.is_empty() {
+            let positions = self.uncommitted(waiters);
+            if waiters.is_empty() {
                 return Ok(());
             }
+            let member = self
+                .member()
+                .map_err(|_| self.not_committed(Code::AssignmentLost))?;
 
             // The blocking task owns the guard, because the commit continues after a timeout.
-            let committing = spawn_blocking(move || {
-                let result = member.commit(&positions);
-                drop(guard);
-                result
-            });
+            let committing = spawn_blocking(move || (member.commit(&positions), guard));
+            let result;
+            (result, guard) = committing
+                .await
+                .map_err(|_| self.not_committed(Code::Fail))?;
 
-            match committing.await.unwrap_or(Err(Code::Fail)) {
-                Ok(()) => return Ok(()),
+            match result {
                 // The group is rebalancing.
                 Err(Code::RebalanceInProgress | Code::IllegalGeneration) => {
-                    sleep(REBALANCE_BACKOFF).await;
+                    sleep(REBALANCE_BACKOFF).await
                 }
-                Err(code) => return Err(self.not_committed(code)),
+                result => return result.map_err(|code| self.not_committed(code)),
             }
         }
     }
 
-    /// Returns the positions to commit. The offsets and their topic ids are read under both locks,
-    /// because a rewind changes both.
-    fn uncommitted(&self, place: Place) -> Option<Vec<Position>> {
+    /// Returns the positions to commit, and responds to the waiters that need none of them.
+    ///
+    /// Each request has the offsets of all partitions as of this time, so a committed offset never
+    /// moves backwards. The offsets and their topic ids are read under both locks, because a rewind
+    /// changes both.
+    fn uncommitted(&self, waiters: &mut Vec<Waiter>) -> Vec<Position> {
         let offsets = self.context.offsets();
+        for waiter in std::mem::take(waiters) {
+            match offsets.is_committed(waiter.place) {
+                Some(false) => waiters.push(waiter),
+                Some(true) => drop(waiter.result.send(Ok(()))),
+                None => drop(waiter.result.send(Err(handed_over()))),
+            }
+        }
+
         let topic_ids = self.context.topic_ids();
-        let position = |(partition, offset)| Position {
+        let position = |Place {
+                            partition, offset, ..
+                        }| Position {
             partition,
             offset,
             metadata: topic_ids.metadata(partition),
         };
-        Some(
-            offsets
-                .uncommitted(place)?
-                .into_iter()
-                .map(position)
-                .collect(),
-        )
+        offsets.all_unconfirmed().map(position).collect()
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn not_committed(&self, code: Code) -> SettleError {
@@ -114,4 +161,10 @@ impl Shared {
             _ => error.into(),
         }
     }
+}
+
+/// A member commits a revoked partition once more, but does not learn the result.
+fn handed_over() -> SettleError {
+    let text = "the partition was reassigned before its commit was confirmed";
+    SettleError::Unknown(SourceError::transient("NotAssigned", text))
 }

@@ -152,7 +152,7 @@ async fn move_spent(
         };
 
         let Err(error) = policy.store(&record, &shared.context.meter).await else {
-            // If this commit fails, the partition's next one covers the record.
+            // If this commit fails, the subscription repeats it.
             drop(shared.commit(place));
             return shared.context.wakeup.notify_one();
         };

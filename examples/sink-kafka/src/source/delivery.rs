@@ -14,7 +14,6 @@ use super::Shared;
 use super::copies::Retries;
 use super::place::Place;
 use super::record::StoredRecord;
-use crate::errors;
 
 /// The shortest delay before a record is redelivered from memory. It prevents a busy loop.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
@@ -37,7 +36,8 @@ impl KafkaDelivery {
     /// Publishes the retry copy or dead letter that the settlement needs, if any, and then commits
     /// the record.
     async fn apply(&self, settlement: Settlement) -> Result<(), SettleError> {
-        if !self.shared.context.offsets().is_held(self.place) {
+        // A commit checks this itself.
+        if settlement != Settlement::Ack && !self.shared.context.offsets().is_held(self.place) {
             return Err(SettleError::Lost(None));
         }
 
@@ -115,8 +115,8 @@ impl KafkaDelivery {
     }
 
     async fn commit(&self, is_copied: bool) -> Result<(), SettleError> {
+        self.is_back.store(true, Ordering::Relaxed);
         let committed = self.shared.commit(self.place).await;
-        let committed = committed.unwrap_or_else(|_| Err(errors::timeout().into()));
         committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
 

@@ -34,6 +34,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use self::client::{Context, Member};
+use self::commits::Waiter;
 use self::copies::Retries;
 use self::dead_letter::DeadLetter;
 use self::poll::run_idle_polls;
@@ -113,6 +114,8 @@ struct Shared {
     full_buffer_log: RateLimitedLog,
     /// Held while a commit is in flight.
     committing: Arc<tokio::sync::Mutex<()>>,
+    /// The settlements that wait for the next commit.
+    waiters: Mutex<Vec<Waiter>>,
 }
 
 impl KafkaSource {
@@ -245,6 +248,7 @@ impl Source for KafkaSource {
             is_batch_run: AtomicBool::new(false),
             full_buffer_log: RateLimitedLog::new(),
             committing: Arc::default(),
+            waiters: Mutex::default(),
         });
 
         shared

@@ -165,13 +165,13 @@ impl Offsets {
         (known.committed < known.consumed).then_some(known.consumed)
     }
 
-    /// Returns any position that the brokers have not confirmed.
-    pub(super) fn any_unconfirmed(&self) -> Option<Place> {
-        let (&partition, state) = self
+    /// Returns the positions that the brokers have not confirmed.
+    pub(super) fn all_unconfirmed(&self) -> impl Iterator<Item = Place> {
+        let behind = self
             .partitions
             .iter()
-            .find(|(_, it)| it.committed < it.consumed)?;
-        Some(Place {
+            .filter(|(_, it)| it.committed < it.consumed);
+        behind.map(|(&partition, state)| Place {
             partition,
             offset: state.consumed,
             assignment: state.assignment,
@@ -221,25 +221,12 @@ impl Offsets {
         Some(has_advanced)
     }
 
-    /// Returns the partitions and offsets to commit after this record is done.
-    ///
-    /// The list is empty if an earlier commit already covered the record. Otherwise it
-    /// includes every partition with uncommitted progress. Returns `None` if the partition was
-    /// revoked, because another member may have committed a later offset.
-    pub(super) fn uncommitted(&self, place: Place) -> Option<Vec<(i32, i64)>> {
-        let own = self.partitions.get(&place.partition)?;
-        if own.assignment != place.assignment {
-            return None;
-        }
-        if own.committed > place.offset || own.committed >= own.consumed {
-            return Some(Vec::new());
-        }
-
-        let all = self
-            .partitions
-            .iter()
-            .filter(|(_, it)| it.committed < it.consumed);
-        Some(all.map(|(number, one)| (*number, one.consumed)).collect())
+    /// Whether an earlier commit has covered this place. Returns `None` if its partition was revoked,
+    /// because another member may have committed a later offset.
+    pub(super) fn is_committed(&self, place: Place) -> Option<bool> {
+        let own = self.partitions.get(&place.partition);
+        let own = own.filter(|it| it.assignment == place.assignment)?;
+        Some(own.committed > place.offset || own.committed >= own.consumed)
     }
 
     /// Records that the brokers have confirmed these offsets.
@@ -312,6 +299,13 @@ impl Offsets {
 mod tests {
     use super::*;
 
+    /// Returns the partitions and offsets that the settlement of a record has to commit.
+    fn uncommitted(offsets: &Offsets, place: Place) -> Option<Vec<(i32, i64)>> {
+        let is_covered = offsets.is_committed(place)?;
+        let all = offsets.all_unconfirmed().filter(|_| !is_covered);
+        Some(all.map(|it| (it.partition, it.offset)).collect())
+    }
+
     fn taken<const N: usize>(offsets: &mut Offsets, partition: i32, these: [i64; N]) -> [Place; N] {
         these.map(|offset| offsets.take(partition, offset).unwrap())
     }
@@ -330,16 +324,16 @@ mod tests {
             (last, None, vec![(0, 10), (1, 8)]),
         ] {
             assert_eq!(offsets.done(place), has_advanced, "{place:?}");
-            assert_eq!(offsets.uncommitted(place), Some(expected));
+            assert_eq!(uncommitted(&offsets, place), Some(expected));
         }
         // The progress of later records is left to their own settlements.
         offsets.committed(&[(0, 5)]);
-        assert_eq!(offsets.uncommitted(first), Some(vec![]));
-        assert_eq!(offsets.uncommitted(second), Some(vec![(0, 10), (1, 8)]));
+        assert_eq!(uncommitted(&offsets, first), Some(vec![]));
+        assert_eq!(uncommitted(&offsets, second), Some(vec![(0, 10), (1, 8)]));
         // A late settlement is covered by the earlier commit, and does not move the offset back.
         offsets.committed(&[(0, 10)]);
-        assert_eq!(offsets.uncommitted(first), Some(vec![]));
-        assert_eq!(offsets.uncommitted(other), Some(vec![(1, 8)]));
+        assert_eq!(uncommitted(&offsets, first), Some(vec![]));
+        assert_eq!(uncommitted(&offsets, other), Some(vec![(1, 8)]));
     }
 
     #[test]
@@ -351,7 +345,7 @@ mod tests {
         assert!(lease.is_lost());
         let [late] = taken(&mut offsets, 0, [4]);
         assert_eq!(offsets.done(early), None);
-        assert_eq!(offsets.uncommitted(early), None);
+        assert_eq!(uncommitted(&offsets, early), None);
         assert_eq!(offsets.done(late), Some(true));
     }
 
@@ -364,7 +358,7 @@ mod tests {
         let [first] = taken(&mut offsets, 0, [0]);
         assert_eq!(offsets.done(running), None);
         assert_eq!(offsets.done(first), Some(true));
-        assert_eq!(offsets.uncommitted(first), Some(vec![(0, 1)]));
+        assert_eq!(uncommitted(&offsets, first), Some(vec![(0, 1)]));
     }
 
     #[tokio::test(start_paused = true)]
