@@ -19,7 +19,7 @@ trap 'rm -rf "$written"' EXIT
 
 python3 scripts/integration/plugin_guide.py "$written/sink-journal"
 cp sink-testkit/examples/write_a_sink/sink.rs "$written/sink-journal/src/lib.rs"
-sed -i "s|\"\.\./dispatcher/|\"$PWD/|" "$written/sink-journal/Cargo.toml"
+sed -i "s|\"\.\./sink-sqs/|\"$PWD/|" "$written/sink-journal/Cargo.toml"
 
 mkdir "$written/src"
 cat >"$written/src/main.rs" <<RUST

@@ -207,7 +207,9 @@ impl Departure {
         }
     }
 
-    /// Starts the attempt's clock. Pass the same instant for all deliveries of one request.
+    /// Records that the delivery's request starts at `now`. The time that the delivery was queued
+    /// does not count as part of the attempt. Pass the same instant for all deliveries of one
+    /// request.
     ///
     /// Returns `false` if the delivery was recalled. The sink must then return a transient error
     /// without sending it, which uses no attempt.

@@ -35,10 +35,24 @@ use crate::support::stop::Stop;
 /// - Waiting for a request slot, a batch or a rate limit is not an attempt.
 /// - A sink that preserves order receives the hooks of one key in the outbox's order. Later hooks
 ///   can overtake a failed one, unless the sink has [strict
-///   order](crate::routes::DeliveryOptions::ordered).
+///   order](crate::routes::DeliveryOptions::ordered). Strict order survives a swap only if the new
+///   sink has the old one's name, or the outbox moves the backlog itself.
 /// - Sinks can be replaced while the dispatcher runs. A delivery whose sink is no longer on its
 ///   route moves to the sinks that replaced it. After [`TenantRoutes::drain`], all deliveries wait
 ///   for new routes.
+///
+/// # When failures delay healthy hooks
+///
+/// - **A destination keeps failing some hooks.** The tenant's new hooks are still sent within about
+///   30 seconds, or later if the failing requests hang. Older hooks and retries wait behind the
+///   failing hooks. If the sink keeps order, new hooks wait too.
+/// - **The deliveries of many tenants hang at a shared sink.** Other hooks wait for the first
+///   requests to time out. With 100 such tenants and a `concurrency` of 8, that can take about 15
+///   timeouts.
+/// - **Many tenants hang at their own destinations.** If they all begin at once, as after a restart
+///   with a backlog, their first requests can fill the limits of [`DispatchSettings`]. Other hooks
+///   then wait for at most one request timeout. With the service's defaults, that takes more than 40
+///   tenants, or hooks so large that one of each tenant adds up to more than 16 MB.
 ///
 /// # Shutdown
 ///

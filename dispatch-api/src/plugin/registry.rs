@@ -20,6 +20,20 @@ pub use crate::support::encoding::Fingerprint;
 pub type BuildSink = fn(&Value, &HostServices) -> Result<Arc<dyn Sink>, Problems>;
 
 /// One kind of sink, as a plugin crate registers it.
+///
+/// # Error codes
+///
+/// The code of a plugin's error is only a label, except for these:
+///
+/// | Code | Effect |
+/// |---|---|
+/// | `BatchQueueFull`, `CredentialsPending`, `LookupPending` | An immediate `retry_after` defers the delivery without using an attempt. |
+/// | `NoCredentials`, `InvalidCredentials`, `SinkPanicked` | A `Sender` does not retry. |
+/// | `SinkClosed` | A `Sender` retries only if it has routes. |
+/// | `Timeout` | A `transient` error lowers a batcher's adaptive limit. |
+/// | `Recalled` | A `Sender` prefers to report another sink's error. |
+/// | `MessageTooLarge` | After a `permanent` error, a `Publish` gets the message again without optional attributes, or with a claim-check reference. |
+/// | `ClaimCheckMissing` | A `config` error dead-letters the hook even under strict order. The circuit breaker ignores it. |
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct SinkPlugin {
@@ -77,7 +91,8 @@ pub static LINKED_SINKS: [&'static SinkPlugin];
 ///
 /// `PLUGIN` is a `static` [`SinkPlugin`]. The registration takes effect if the program links the
 /// crate, which requires a reference to it, such as `use sink_example as _;`. If the linker drops
-/// unreferenced sections, use [`Registry::with`] instead.
+/// unreferenced sections, or you build a static library for a C program, use [`Registry::with`]
+/// instead.
 #[macro_export]
 macro_rules! register_sink {
     ($visibility:vis static $name:ident = $plugin:path) => {

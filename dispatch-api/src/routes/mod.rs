@@ -160,8 +160,8 @@ impl TenantRoutes {
         self.route_with_key(hook, &[])
     }
 
-    /// Like [`TenantRoutes::route`], but also reads a key from the hook, in the same pass over the
-    /// body. The key comes from the first field in `key` that holds one.
+    /// Like [`TenantRoutes::route`], but also extracts a value, such as the event id, in the same
+    /// pass over the body. [`Routed::key`] is the value of the first field in `key` that has one.
     #[must_use]
     pub fn route_with_key(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         self.table.load().route(hook, key).inspect(Routed::count)
@@ -198,17 +198,17 @@ impl TenantRoutes {
         self.table.load().is_drained
     }
 
-    /// Returns the sinks for a hook of this source and tenant, and holds them until the selection
-    /// is dropped. Returns `None` if there is no route.
+    /// Returns the sinks for a hook of this source and tenant, or `None` if there is no route.
     ///
-    /// A swap waits for the selection, so hold it for one attempt only, and not during the backoff
-    /// before the next.
+    /// The sinks count as in use until the selection is dropped, and a swap waits for that before it
+    /// drains them. Keep the selection for one attempt only, and not during the backoff before the
+    /// next.
     #[must_use]
     pub fn select(&self, source_id: &str, tenant_id: Option<&str>) -> Option<Selection> {
         self.take(source_id, tenant_id, |_| true)
     }
 
-    /// Like [`TenantRoutes::select`], but holds only the sink with this name. The selection is
+    /// Like [`TenantRoutes::select`], but returns only the sink with this name. The selection is
     /// empty if that sink is not on the route.
     #[must_use]
     pub fn select_one(
@@ -292,6 +292,9 @@ impl TenantRoutes {
     ///   [`Sender`](crate::Sender) or a [`Dispatcher`](crate::dispatch::Dispatcher) has queued
     ///   there go to the new sinks instead. A message whose request had already left may be stored
     ///   at both destinations.
+    /// - A swap does not end the backoff of a `Dispatcher`'s failed deliveries, even one that the
+    ///   old destination requested. They reach the new sinks when they are due.
+    /// - A `Dispatcher` keeps strict order only if the new sink has the old one's name.
     /// - The sink that you pass is the one that is used. A running sink stands in for it only if a
     ///   registry built both from equal options and clones of the same services, or if you gave
     ///   [`NamedSink::per_tenant`] the same key for both.

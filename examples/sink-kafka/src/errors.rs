@@ -5,6 +5,10 @@ use std::time::Duration;
 use dispatch_api::{ErrorClass, Outcome, SinkError};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
+/// librdkafka retries `NotEnoughReplicas` until the record expires, so that too ends as a timeout.
+const TIMED_OUT: &str = "the request timed out: check the brokers, the network, and that enough \
+                         replicas are in sync for min.insync.replicas";
+
 /// Returns the error class, the error code and the advice for a librdkafka error.
 fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
     use ErrorClass::{Config, Permanent, Transient};
@@ -88,7 +92,7 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
         | Code::OperationTimedOut
         | Code::TimedOutQueue
         | Code::WaitingForCoordinator
-        | Code::WaitCache => (Transient, "Timeout", "the request timed out"),
+        | Code::WaitCache => (Transient, "Timeout", TIMED_OUT),
         Code::BrokerTransportFailure
         | Code::AllBrokersDown
         | Code::NetworkException
@@ -179,8 +183,7 @@ pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
 
 /// Returns the error for a request that had no response by its deadline.
 pub(crate) fn timeout() -> SinkError {
-    let text = "the request timed out";
-    SinkError::transient(Outcome::Unknown, "Timeout", text)
+    SinkError::transient(Outcome::Unknown, "Timeout", TIMED_OUT)
 }
 
 #[cfg(test)]

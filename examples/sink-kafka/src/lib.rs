@@ -41,7 +41,8 @@
 //! | `QueueFull` | retry after | Raise `queue.buffering.max.messages` (default 4096) or `queue.buffering.max.kbytes` (default 131072). |
 //! | `Throttled` | retry after | Raise the client's quota. |
 //! | `NotEnoughReplicas` | transient | Restore the missing replicas. The outcome is unknown if the leader has the record. |
-//! | `Timeout`, `ConnectionLost`, `BrokerError` | transient | Check the brokers and the network. The outcome is unknown. |
+//! | `Timeout` | transient | Check the brokers, the network, and that the topic has `min.insync.replicas` replicas in sync. The outcome is unknown. |
+//! | `ConnectionLost`, `BrokerError` | transient | Check the brokers and the network. The outcome is unknown. |
 //! | `ProducerReplaced` | transient | The next delivery uses a new producer. The outcome is unknown if the record had been sent. |
 //! | `ConnectFailed` | transient | Check `brokers`, the network, `security.protocol` and the certificates. |
 //! | `DeadlinePassed` | transient | The deadline passed before the record was sent. |
@@ -82,9 +83,13 @@
 //! }
 //! ```
 //!
-//! Records with the same key are handled one at a time, in order. An ack commits the record's
-//! offset once all earlier records of the partition are settled. After a crash or a rebalance, the
-//! records beyond the committed offset are redelivered.
+//! One member handles the records of a key in order, without waiting for their commits. An ack
+//! commits the record's offset once all earlier records of the partition are settled. After a crash
+//! or a rebalance, the records beyond the committed offset are [redelivered](#duplicates). A batch
+//! handler without `many_per_key` counts as a `concurrency` of twice its batch size.
+//!
+//! A rebalance does not cancel a running handler, which can therefore finish after the new member
+//! has handled later records of its key. `Received::lease` reports that the partition was lost.
 //!
 //! With `start = "latest"`, a partition without a committed offset starts where it ended when the
 //! source opened. That position is committed when the partition is assigned, and a restart then
@@ -147,7 +152,7 @@
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
-//! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable, or too many records are waiting to receive more. |
+//! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable, or receiving has stopped because too many records are waiting or uncommitted. |
 //! | `MessagesWithheld` | retry after | With `until_empty` and `max_attempts`, a record waits in place for over a minute. A `Consumer` continues until it is handled or dead-lettered. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
@@ -173,7 +178,10 @@
 //!
 //! ## Limits
 //!
-//! - A record can still be sent shortly after its delivery has timed out.
+//! - A record can still be sent shortly after its delivery has timed out. If a failover outlasts
+//!   `timeout_ms`, retries can duplicate records, and store them behind later ones of their key.
+//! - A consumer's health does not show that a single partition is unreachable, so alert on the
+//!   group's lag.
 //! - If a batch exceeds the topic's `max.message.bytes`, the sink logs a warning and resends the
 //!   records one by one, which can reorder them. To prevent this, lower the property `batch.size`
 //!   (default 250000). A batch with an invalid record or timestamp is resent in the same way. A resent
