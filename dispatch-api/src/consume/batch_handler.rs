@@ -33,7 +33,8 @@ impl Consumer {
     /// Kafka key. Without this option, a topic with few keys gives very small batches.
     ///
     /// A key's records are in order within a call, and the handler must apply them in that order.
-    /// If one fails, the later ones lose no attempt.
+    /// If one fails, the later ones lose no attempt. A stop under a backlog can leave a few batches
+    /// uncommitted, which the next consumer repeats.
     ///
     /// The option has no effect on SQS, on NATS, or on the other methods that run a consumer. It
     /// needs a source whose [acknowledgements overlap](Subscription::overlaps_acks).
@@ -73,7 +74,8 @@ impl Consumer {
     ///
     /// During a shutdown, calls start without waiting, and the deadline cancels a running call. If
     /// that call blocks its thread, the shutdown waits for it. The unfinished messages are then
-    /// released, which on SQS and NATS dead-letters those on their last attempt.
+    /// released, which on SQS and NATS dead-letters those on their last attempt. Allow five
+    /// attempts, and a [grace period](Self::grace_period) of more than two calls.
     ///
     /// A batch has at most one message of each FIFO group or, without
     /// [`many_per_key`](Self::many_per_key), of each Kafka key. On those sources it waits only

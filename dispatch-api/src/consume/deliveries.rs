@@ -618,7 +618,10 @@ impl<H: Handler> Deliveries<H> {
     fn finish(&mut self, done: Done, now: Instant) {
         self.active -= 1;
         self.tally.record(&done, now);
-        if done.disposition == Disposition::Handled {
+        // One rebalance fails many overlapping acks, and no later one may come to end the alarm.
+        let is_reassigned =
+            self.broker.overlaps_acks && !done.is_settled && done.received.lease().is_lost();
+        if done.disposition == Disposition::Handled && !is_reassigned {
             self.streaks
                 .settled(&done.received, done.settlement, done.is_settled);
         }

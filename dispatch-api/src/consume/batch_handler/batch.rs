@@ -59,6 +59,8 @@ pub(super) struct Entry {
     pub(super) received: Received,
     /// The index of its sequence.
     sequence: usize,
+    /// Its position in that sequence.
+    position: usize,
 }
 
 /// A waiting message and its followers, which succeed in order until one fails.
@@ -125,13 +127,27 @@ impl<'a> Batch<'a> {
         let mut followers = self.followers.take(&first);
         followers.truncate(self.followers.batch_size - entries.len() - 1);
         self.sequences[sequence].len += followers.len();
-        let messages = [first].into_iter().chain(followers);
-        entries.extend(messages.map(|received| Entry { received, sequence }));
+        let messages = [first].into_iter().chain(followers).enumerate();
+        entries.extend(messages.map(|(position, received)| Entry {
+            received,
+            sequence,
+            position,
+        }));
     }
 
-    /// Whether the message still needs a call in this batch.
-    pub(super) fn is_open(&self, entry: &Entry) -> bool {
-        self.sequences[entry.sequence].first.is_some()
+    /// Returns whether the message still needs a call. A follower whose lease is lost does not, and
+    /// ends its sequence, because it could overwrite the work of the next consumer.
+    pub(super) fn retains(&mut self, entry: &Entry) -> bool {
+        let sequence = &mut self.sequences[entry.sequence];
+        if entry.position > 0 && entry.received.lease().is_lost() {
+            sequence.len = sequence.len.min(entry.position);
+        }
+
+        let is_retained = sequence.first.is_some() && entry.position < sequence.len;
+        if sequence.handled == sequence.len {
+            self.reply(entry.sequence, Ok(()));
+        }
+        is_retained
     }
 
     pub(super) fn succeed(&mut self, part: &[Entry]) {

@@ -101,7 +101,7 @@ where
         let mut parts = vec![entries];
 
         while let Some(mut part) = parts.pop() {
-            part.retain(|entry| batch.is_open(entry));
+            part.retain(|entry| batch.retains(entry));
             if part.is_empty() {
                 continue;
             }

@@ -25,6 +25,21 @@ const RESUME_DIVISOR: usize = 4;
 /// A waiting receive is woken each time this fraction of the deliveries has ended.
 const REFILL_DIVISOR: usize = 10;
 
+/// The source reads past the backlogs of fewer partitions than this, even while its handlers are
+/// busy. With more, pausing them all would discard most of what is fetched.
+const MAX_BYPASSED_BACKLOGS: usize = 8;
+
+/// How many records the buffer needs from the client.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Demand {
+    /// Every partition has enough records here.
+    Nothing,
+    /// Only enough for the receive.
+    Receive,
+    /// As many as there are, because another partition's records may be behind them.
+    All,
+}
+
 pub(super) struct Buffered {
     pub(super) place: Place,
     pub(super) record: Arc<StoredRecord>,
@@ -37,6 +52,8 @@ struct Queue {
     bytes: usize,
     /// The offsets of the deliveries in flight.
     delivered: BTreeSet<i64>,
+    /// The highest offset that has been delivered.
+    highest: Option<i64>,
     /// Set when a record is put back. To preserve order, no record is delivered before this time.
     blocked_until: Option<Instant>,
     /// Set while the partition is paused for its size.
@@ -94,8 +111,10 @@ pub(super) struct Buffer {
 }
 
 impl Queue {
-    fn due(&self, deliveries: Budget, now: Instant) -> usize {
-        match self.ready.is_empty() || self.blocked_until > Some(now) {
+    fn due(&self, deliveries: Budget, is_full: bool, now: Instant) -> usize {
+        // A new record could only add to those that wait for a retry or a dead letter.
+        let is_new = || self.ready.keys().next() > self.highest.as_ref();
+        match self.ready.is_empty() || is_full && is_new() || self.blocked_until > Some(now) {
             true => 0,
             false => self.ready.len().min(deliveries.room(self.delivered.len())),
         }
@@ -198,17 +217,18 @@ impl Buffer {
     /// Returns the next record of the partition that has the fewest deliveries in flight, and counts
     /// it among them.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Buffered> {
-        self.end_delays(now);
+        let is_full = self.is_full(now);
         let due = self
             .queues
             .values_mut()
-            .filter(|it| it.due(self.deliveries, now) > 0);
+            .filter(|it| it.due(self.deliveries, is_full, now) > 0);
         let queue = due.min_by_key(|it| (it.delivered.len(), it.served))?;
         let (offset, next) = queue.ready.pop_first()?;
 
         queue.bytes -= next.record.size;
         self.bytes.used -= next.record.size;
         self.deliveries.used += usize::from(queue.delivered.insert(offset));
+        queue.highest = queue.highest.max(Some(offset));
         self.served += 1;
         queue.served = self.served;
         self.ended_since_delivery = 0;
@@ -217,10 +237,10 @@ impl Buffer {
 
     /// Returns an upper bound on the records that can be delivered now. It is zero only if none can.
     pub(super) fn count_due(&mut self, now: Instant) -> usize {
-        self.end_delays(now);
+        let is_full = self.is_full(now);
         self.queues
             .values()
-            .map(|it| it.due(self.deliveries, now))
+            .map(|it| it.due(self.deliveries, is_full, now))
             .sum()
     }
 
@@ -241,6 +261,11 @@ impl Buffer {
 
     pub(super) fn has_ready(&self) -> bool {
         self.bytes.used > 0
+    }
+
+    /// Whether a limit on deliveries may be what keeps records here.
+    pub(super) fn is_withholding(&self) -> bool {
+        self.has_ready() && self.deliveries.limit < usize::MAX
     }
 
     pub(super) fn has_deliveries(&self) -> bool {
@@ -268,14 +293,23 @@ impl Buffer {
             || self.queues.get(&partition).is_some_and(is_low)
     }
 
-    /// Whether every partition has `count` records here, so that the client has nothing urgent.
-    pub(super) fn is_stocked(&self, count: usize) -> bool {
+    /// Returns the demand during a receive of `count` records.
+    pub(super) fn demand(&self, count: usize) -> Demand {
         let has_enough = |partition| {
             self.queues
                 .get(partition)
                 .is_some_and(|it| it.ready.len() >= count)
         };
-        self.has_ready() && self.assigned.iter().all(has_enough)
+        match self
+            .queues
+            .values()
+            .filter(|it| !it.ready.is_empty())
+            .count()
+        {
+            1.. if self.assigned.iter().all(has_enough) => Demand::Nothing,
+            MAX_BYPASSED_BACKLOGS.. => Demand::Receive,
+            _ => Demand::All,
+        }
     }
 
     /// Whether too many records wait for a retry or a dead letter to fetch more.

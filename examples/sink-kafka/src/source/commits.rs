@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dispatch_api::consume::{SettleError, SourceError};
+use dispatch_api::consume::{LeaseExtender, SettleError, SourceError};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::spawn_blocking;
@@ -33,6 +33,7 @@ impl Shared {
         place: Place,
     ) -> impl Future<Output = Result<(), SettleError>> + use<> {
         let mut offsets = self.context.offsets();
+        let lease = offsets.take_lease(place);
         let has_advanced = offsets.done(place);
         let needs_refill = offsets.buffer.needs_refill(place.partition);
         drop(offsets);
@@ -42,13 +43,20 @@ impl Shared {
 
         let committed = has_advanced.map(|it| it.then(|| self.join_commit(place)));
         async move {
-            match committed.ok_or(SettleError::Lost(None))? {
+            let Some(committed) = committed.ok_or(SettleError::Lost(None))? else {
                 // An earlier record is still unsettled. Its commit will cover this record too.
-                None => Ok(()),
-                Some(result) => result
-                    .await
-                    .unwrap_or_else(|_| Err(errors::timeout().into())),
+                return Ok(());
+            };
+            let result = committed
+                .await
+                .unwrap_or_else(|_| Err(errors::timeout().into()));
+
+            if let Err(SettleError::Lost(Some(error)) | SettleError::Unknown(error)) = &result
+                && error.code() == "NotAssigned"
+            {
+                lease.inspect(LeaseExtender::lose);
             }
+            result
         }
     }
 

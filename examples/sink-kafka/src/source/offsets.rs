@@ -208,6 +208,14 @@ impl Offsets {
         lease
     }
 
+    /// Takes over the lease of a delivered record.
+    pub(super) fn take_lease(&mut self, place: Place) -> Option<LeaseExtender> {
+        self.held_partition(place)?
+            .unsettled
+            .get_mut(&place.offset)?
+            .take()
+    }
+
     /// Marks a record as done, and returns whether that advanced the committable offset of its
     /// partition. Returns `None` if this subscription no longer holds the record.
     pub(super) fn done(&mut self, place: Place) -> Option<bool> {
@@ -255,7 +263,7 @@ impl Offsets {
     }
 
     /// Whether so many handled records are uncommitted that no more may be delivered. This bounds
-    /// the records that a crash repeats.
+    /// the records that a crash repeats, apart from those behind an unsettled one.
     pub(super) fn awaits_commit(&self) -> bool {
         let uncommitted = self
             .partitions

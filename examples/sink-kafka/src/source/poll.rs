@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Shared;
+use super::buffer::Demand;
 use super::client::Member;
 use super::record::StoredRecord;
 
@@ -19,6 +20,9 @@ const MAX_BURST: usize = 1_000;
 
 /// While buffered records are withheld, a receive checks them and the client at least this often.
 const WITHHELD_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The shortest wait for withheld records. A consumer would pause after an empty result.
+const MIN_WITHHELD_WAIT: Duration = Duration::from_secs(1);
 
 /// The interval between idle polls, which keep the consumer in its group while no receive runs.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,6 +67,7 @@ impl Shared {
             return Err(self.member()?.failed(&error));
         }
 
+        let began = Instant::now();
         loop {
             let member = self.member()?;
             if self.context.offsets().is_closed {
@@ -77,6 +82,10 @@ impl Shared {
                 return Ok(Fetched::Due(wait));
             }
             polled.map_err(|error| member.failed(&error))?;
+
+            if self.context.offsets().buffer.is_withholding() {
+                wait.until = wait.until.max(began + MIN_WITHHELD_WAIT);
+            }
 
             // Before the group has assigned partitions, an empty result would wrongly suggest an
             // empty topic. The wait therefore restarts when the member has joined.
@@ -95,29 +104,25 @@ impl Shared {
         }
     }
 
-    /// Takes the records that the client has now, until `max` are due. If none is due yet, first
+    /// Takes the records that the client has now, for a receive of `max`. If none is due yet, first
     /// waits for a change, until `latest`.
     ///
     /// The client is always polled at least once, because that also handles the group's events.
     async fn poll(&self, member: &Arc<Member>, max: usize, latest: Instant) -> KafkaResult<()> {
         member.throttle()?;
         let now = Instant::now();
-        let (due, is_stocked, wake_at) = {
+        let (due, demand, wake_at) = {
             let mut offsets = self.context.offsets();
             let (due, buffer) = (offsets.count_due(now), &offsets.buffer);
             let recheck = buffer.has_ready().then(|| now + WITHHELD_INTERVAL);
             let times = [recheck, buffer.next_delayed()].into_iter().flatten();
-            (
-                due,
-                buffer.is_stocked(max),
-                times.fold(latest, Instant::min),
-            )
+            (due, buffer.demand(max), times.fold(latest, Instant::min))
         };
 
         if due == 0 {
             tokio::select! {
                 biased;
-                message = member.recv(), if !is_stocked => {
+                message = member.recv(), if demand != Demand::Nothing => {
                     self.store(&message?);
                 }
                 () = self.context.wakeup.notified() => {}
@@ -125,10 +130,10 @@ impl Shared {
             }
         }
 
-        let wanted = if is_stocked {
-            0
-        } else {
-            max.saturating_sub(due)
+        let wanted = match demand {
+            Demand::Nothing => 0,
+            Demand::Receive => max.saturating_sub(due),
+            Demand::All => MAX_BURST,
         };
         for _ in 0..wanted.max(1) {
             let has_room = tokio::select! {

@@ -108,14 +108,15 @@ impl Subscription for KafkaSubscription {
             return;
         }
         shared.context.wakeup.notify_one();
-        if let Some(committed) = shared.repeat_commit() {
-            let _ = committed.await;
-        }
 
         let time_limit = shared.settings.client.timeout;
         let committed = Arc::clone(&shared.committing).lock_owned();
         let committed = async move { drop(timeout(time_limit, committed).await) };
         let _ = shared.runtime.spawn(committed).await;
+        if let Some(committed) = shared.repeat_commit() {
+            let _ = committed.await;
+        }
+
         shared.context.offsets().revoke_all();
         let member = shared.member.lock();
         drop(member.unwrap_or_else(PoisonError::into_inner).take());

@@ -1,12 +1,13 @@
 //! A `Consumer` on a topic with few keys.
 
 use std::error::Error;
+use std::time::Duration;
 
 use dispatch_api::consume::{Consumer, Received};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::consuming::{STEP_TIMEOUT, put};
 use crate::rejections::{source, until_committed};
@@ -185,4 +186,67 @@ async fn a_consumer_whose_commits_fail_stops_and_is_unhealthy_until_one_succeeds
         .unwrap();
 
     assert_eq!(table.rows(), Vec::from_iter(0..200));
+}
+
+#[tokio::test]
+async fn a_lone_handler_takes_the_partitions_in_turn() {
+    let (cluster, table) = (backlog(2, 2_000), Table::default());
+    let rows = table.clone();
+    // The backlog outlasts the test's timeout.
+    let handler = async move |received: Received| {
+        sleep(Duration::from_millis(50)).await;
+        rows.insert(&received)
+    };
+
+    let stop = async {
+        table.has(1).await;
+        put(&cluster, &[(b"d", b"9999")], &[]);
+        let mut rows = table.0.subscribe();
+        timeout(STEP_TIMEOUT, rows.wait_for(|it| it.contains(&9_999)))
+            .await
+            .unwrap()
+            .unwrap();
+    };
+    let queue = source(&cluster, json!({}));
+    Consumer::default()
+        .concurrency(1)
+        .run_until(queue, handler, stop)
+        .await
+        .unwrap();
+
+    assert!(table.rows().len() < 1_000);
+}
+
+#[tokio::test]
+async fn acks_that_a_rebalance_interrupts_raise_no_alarm() {
+    let (cluster, table) = (backlog(1, 10), Table::default());
+    let rebalancing = RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::OffsetCommit, &[rebalancing; 10_000]);
+    let properties = json!({"heartbeat.interval.ms": 20, "session.timeout.ms": 4_000, "partition.assignment.strategy": "range"});
+    let queue = source(
+        &cluster,
+        json!({"timeout_ms": 60_000, "properties": properties}),
+    );
+    let (rows, consumer) = (table.clone(), Consumer::default());
+    let (handler, health) = (
+        async move |received| rows.insert(&received),
+        consumer.health(),
+    );
+
+    let stop = async {
+        table.has(10).await;
+        cluster
+            .mock
+            .request_errors(RDKafkaApiKey::Heartbeat, &[rebalancing]);
+        table.has(20).await;
+        assert_eq!(health.borrow().as_str(), "ok");
+        cluster
+            .mock
+            .clear_request_errors(RDKafkaApiKey::OffsetCommit);
+    };
+    let report = consumer.run_until(queue, handler, stop).await.unwrap();
+
+    assert!(report.unsettled >= 3, "{report:?}");
 }

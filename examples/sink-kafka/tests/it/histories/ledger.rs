@@ -22,6 +22,10 @@ pub(super) struct Ledger {
     running: BTreeSet<(usize, String)>,
     /// Records that were passed over unhandled, which only a copy or a dead letter excuses.
     passed: BTreeMap<usize, &'static str>,
+    /// Records that were the first of their key in a failed call. No other may lose an attempt.
+    tried: BTreeSet<usize>,
+    /// Records that have failed in a call of their own. No other may be dead-lettered.
+    failed_alone: BTreeSet<usize>,
     pub(super) faults: Vec<String>,
 }
 
@@ -51,6 +55,15 @@ impl Ledger {
         }
     }
 
+    pub(super) fn call_failed(&mut self, all: &[Received]) {
+        let mut keys = BTreeSet::new();
+        let firsts = all.iter().filter(|it| keys.insert(it.group()));
+        self.tried.extend(firsts.map(|it| number_of(it.body())));
+        if let [one] = all {
+            self.failed_alone.insert(number_of(one.body()));
+        }
+    }
+
     pub(super) fn succeeded(&mut self, received: &Received) {
         let number = number_of(received.body());
         let key = received.group().unwrap();
@@ -73,12 +86,13 @@ impl Ledger {
     }
 
     /// Returns all faults of a finished run.
-    pub(super) fn check(&self, may_fail: impl Fn(usize) -> bool) -> Vec<String> {
+    pub(super) fn check(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
         for number in 0..self.originals.len() {
             let is_dead = self.dead.contains(&number);
             let fault = match self.passed.get(&number) {
-                _ if is_dead && !may_fail(number) => "dead-lettered",
+                _ if is_dead && !self.failed_alone.contains(&number) => "dead-lettered",
+                _ if self.copied.contains(&number) && !self.tried.contains(&number) => "retried",
                 _ if !is_dead && !self.handled.contains(&number) => "lost",
                 Some(how) if !is_dead && !self.copied.contains(&number) => how,
                 _ => continue,

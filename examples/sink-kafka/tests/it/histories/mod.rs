@@ -111,11 +111,15 @@ struct Call<'a> {
     world: &'a World,
     member: usize,
     all: &'a [Received],
+    has_failed: bool,
 }
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.world.ledger().call_ended(self.member, self.all);
+        if self.has_failed {
+            self.world.ledger().call_failed(self.all);
+        }
     }
 }
 
@@ -130,7 +134,8 @@ impl World {
         all: &[Received],
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         self.ledger().call_started(member, all);
-        let _call = Call {
+        let mut call = Call {
+            has_failed: true,
             world: self,
             member,
             all,
@@ -145,8 +150,7 @@ impl World {
             return Err("an outage".into());
         }
 
-        // A timer could lose against the handler's timeout on a busy machine.
-        tokio::task::yield_now().await;
+        sleep(MILLI).await;
         for received in all {
             match (
                 self.fates[number_of(received.body())],
@@ -158,6 +162,7 @@ impl World {
             }
         }
         all.iter().for_each(|it| self.ledger().succeeded(it));
+        call.has_failed = false;
         Ok(())
     }
 
@@ -294,7 +299,7 @@ async fn run(seed: u64) {
         .iter()
         .map(|it| number_of(it.payload().unwrap()))
         .collect();
-    let faults = ledger.check(|it| world.fates[it] != Fate::Good || !world.plan.outage.is_empty());
+    let faults = ledger.check();
     assert!(faults.is_empty(), "seed {seed}: {faults:#?}");
 }
 
