@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,10 +20,12 @@ use crate::producer::Record;
 pub(super) struct StoredRecord {
     pub(super) id: String,
     pub(super) key: Option<Bytes>,
+    /// The key, the payload and the headers, in one allocation.
+    bytes: Bytes,
     /// `None` is a tombstone.
-    payload: Option<Bytes>,
+    payload: Option<Range<usize>>,
     /// The headers, except for the redelivery header.
-    headers: Vec<(String, Option<Bytes>)>,
+    headers: Vec<StoredHeader>,
     /// The time at which the broker appended the record, if the topic uses `LogAppendTime`.
     sent_at: Option<SystemTime>,
     /// The parsed redelivery header, which marks the record as a retry copy.
@@ -33,43 +36,56 @@ pub(super) struct StoredRecord {
     pub(super) size: usize,
 }
 
+#[derive(Clone)]
+struct StoredHeader {
+    name: Range<usize>,
+    value: Option<Range<usize>>,
+}
+
 impl StoredRecord {
     pub(super) fn new(message: &BorrowedMessage<'_>) -> Self {
         let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());
-        let mut redelivery = None;
-        let mut headers = Vec::new();
-        for header in message.headers().into_iter().flat_map(readable) {
-            if header.key == Redelivery::ATTRIBUTE {
-                let text = std::str::from_utf8(header.value.unwrap_or_default()).ok();
-                redelivery = text.and_then(Redelivery::from_attribute);
-                continue;
-            }
-            headers.push((
-                header.key.to_owned(),
-                header.value.map(Bytes::copy_from_slice),
-            ));
-        }
+        let mut all = Vec::with_capacity(message.headers().map_or(0, |it| it.count()));
+        all.extend(message.headers().into_iter().flat_map(readable));
+        let mark = all
+            .extract_if(.., |it| it.key == Redelivery::ATTRIBUTE)
+            .last();
+        let mark = mark.and_then(|it| str::from_utf8(it.value?).ok());
+
+        let header_bytes = all
+            .iter()
+            .map(|it| it.key.len() + it.value.map_or(0, <[u8]>::len));
+        let len = message.key_len() + message.payload_len() + header_bytes.sum::<usize>();
+        let mut bytes = Vec::with_capacity(len);
+        let mut append = |part: &[u8]| {
+            bytes.extend_from_slice(part);
+            bytes.len() - part.len()..bytes.len()
+        };
+        let (key, payload) = (
+            message.key().map(&mut append),
+            message.payload().map(&mut append),
+        );
+        let headers = Vec::from_iter(all.iter().map(|it| StoredHeader {
+            name: append(it.key.as_bytes()),
+            value: it.value.map(&mut append),
+        }));
+        let bytes = Bytes::from(bytes);
 
         let sent_at = match message.timestamp() {
             Timestamp::LogAppendTime(millis) => u64::try_from(millis).ok(),
             Timestamp::CreateTime(_) | Timestamp::NotAvailable => None,
         };
 
-        let header_bytes = headers
-            .iter()
-            .map(|(name, value)| 64 + name.len() + value.as_ref().map_or(0, Bytes::len));
         Self {
-            size: size_of::<Self>()
-                + message.key_len()
-                + message.payload_len()
-                + header_bytes.sum::<usize>(),
+            size: size_of::<Self>() + len + size_of_val(&*headers),
             id: format!("{topic}/{partition}/{offset}"),
-            key: message.key().map(Bytes::copy_from_slice),
-            payload: message.payload().map(Bytes::copy_from_slice),
+            key: key.map(|it| bytes.slice(it)),
+            bytes,
+            payload,
             headers,
             sent_at: sent_at
                 .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
-            redelivery,
+            redelivery: mark.and_then(Redelivery::from_attribute),
             is_postponed: false,
         }
     }
@@ -85,14 +101,25 @@ impl StoredRecord {
     }
 
     pub(super) fn body(&self) -> Bytes {
-        self.payload.clone().unwrap_or_default()
+        self.slice(&self.payload).unwrap_or_default()
     }
 
     pub(super) fn attributes(&self) -> Vec<(String, Bytes)> {
-        let headers = self.headers.iter().cloned();
-        headers
-            .map(|(name, value)| (name, value.unwrap_or_default()))
-            .collect()
+        let attribute = |it| {
+            (
+                self.name(it).to_owned(),
+                self.slice(&it.value).unwrap_or_default(),
+            )
+        };
+        self.headers.iter().map(attribute).collect()
+    }
+
+    fn slice(&self, range: &Option<Range<usize>>) -> Option<Bytes> {
+        Some(self.bytes.slice(range.clone()?))
+    }
+
+    fn name(&self, header: &StoredHeader) -> &str {
+        str::from_utf8(&self.bytes[header.name.clone()]).expect("a name is copied from text")
     }
 
     /// Returns a record with the same key, payload and headers, optionally marked as a retry. Its
@@ -102,12 +129,12 @@ impl StoredRecord {
         let headers = self
             .headers
             .iter()
-            .map(|(name, value)| (&**name, value.as_deref()))
+            .map(|it| (self.name(it), it.value.clone().map(|it| &self.bytes[it])))
             .chain(
                 mark.iter()
                     .map(|mark| (Redelivery::ATTRIBUTE, Some(mark.as_bytes()))),
             );
-        Record::new(self.key.clone(), self.payload.clone(), headers)
+        Record::new(self.key.clone(), self.slice(&self.payload), headers)
     }
 
     /// Returns the delivery count: 1 for an original, and one more for each successive copy.
