@@ -421,8 +421,10 @@ impl Clock for SystemClock {
 /// fingerprint instead.
 #[derive(Default)]
 pub struct Pool {
-    entries: Mutex<HashMap<(TypeId, String), Weak<dyn Any + Send + Sync>>>,
+    entries: Mutex<foldhash::HashMap<TypeId, PoolEntries>>,
 }
+
+type PoolEntries = HashMap<String, Weak<dyn Any + Send + Sync>>;
 
 impl Pool {
     /// Returns the entry with this type and key, and creates it with `make` if it does not exist.
@@ -442,8 +444,8 @@ impl Pool {
     {
         // A poisoned lock is safe to use, because a panic in `make` leaves the map unchanged.
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let id = (TypeId::of::<T>(), key.to_owned());
-        if let Some(shared) = entries.get(&id).and_then(Weak::upgrade)
+        let entries = entries.entry(TypeId::of::<T>()).or_default();
+        if let Some(shared) = entries.get(key).and_then(Weak::upgrade)
             && let Ok(shared) = shared.downcast::<T>()
         {
             return Ok(shared);
@@ -458,7 +460,7 @@ impl Pool {
         }
 
         let shared: Arc<dyn Any + Send + Sync> = Arc::<T>::clone(&made);
-        entries.insert(id, Arc::downgrade(&shared));
+        entries.insert(key.to_owned(), Arc::downgrade(&shared));
         Ok(made)
     }
 }

@@ -75,6 +75,13 @@ struct Routed<'a> {
     attempt: Attempt,
 }
 
+/// The delivery of a routed attempt to one of its sinks.
+struct Part<'a> {
+    sink: &'a SinkGuard,
+    capacity: &'a SinkCapacity,
+    ctx: DeliveryContext,
+}
+
 pub(super) enum Attempted {
     Stored(Receipt),
     Failed(SinkError, FailedSinks),
@@ -235,31 +242,40 @@ async fn attempt_routed(
     sending: &mut Sending,
 ) -> Attempted {
     let (attempt, turn, time) = (&routed.attempt, Arc::new(turn), sending.time);
-    // An exact capacity, because these futures are large.
-    let mut deliveries = Vec::with_capacity(destinations.len());
+    let mut parts = SmallVec::<[Part<'_>; 1]>::new();
     for ((sink, mut ctx), to) in attempt.remaining(&sending.ctx).zip(destinations) {
         ctx.departure = to.capacity.departure(turn.number, gates.clone(), time);
-        let turn = Arc::clone(&turn);
-        deliveries.push(async move {
-            let Some(result) = routed.deliver(sink, &to.capacity, &ctx, turn, &time).await else {
-                return ((sink.name(), Err(recalled())), None);
-            };
-            let departure = ctx.departure.as_ref();
-            let has_failed = result.as_ref().is_err_and(|it| !is_recall(it, departure));
-            ((sink.name(), result), has_failed.then_some(sink))
+        parts.push(Part {
+            sink,
+            capacity: &to.capacity,
+            ctx,
         });
     }
-    drop(turn);
 
-    let mut ended = join_all(deliveries).await;
-    // The usual send needs no maps of results.
-    if let [((_, Ok(receipt)), _)] = &mut *ended
-        && attempt.is_single()
-    {
-        return Attempted::Stored(std::mem::take(receipt));
+    let answers = match &*parts {
+        // The usual send needs no list of futures, and no maps of results.
+        [only] => match routed.deliver(only, turn, &time).await {
+            Some(Ok(receipt)) if attempt.is_single() => return Attempted::Stored(receipt),
+            answer => vec![answer],
+        },
+        all => {
+            let deliveries = join_all(
+                all.iter()
+                    .map(|it| routed.deliver(it, Arc::clone(&turn), &time)),
+            );
+            drop(turn);
+            deliveries.await
+        }
+    };
+
+    let (mut results, mut failed) = (Vec::new(), FailedSinks::default());
+    for (Part { sink, ctx, .. }, answer) in parts.iter().zip(answers) {
+        if matches!(&answer, Some(Err(error)) if !is_recall(error, ctx.departure.as_ref())) {
+            failed.sinks.push(sink.named.clone());
+            failed.serial = sink.serial;
+        }
+        results.push((sink.name(), answer.unwrap_or_else(|| Err(recalled()))));
     }
-
-    let (results, failures): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
     let error = match attempt.finish(results) {
         Ok(receipts) => {
             return Attempted::Stored(receipts.into_values().next().unwrap_or_default());
@@ -267,11 +283,6 @@ async fn attempt_routed(
         Err(failed) => as_one_error(sending.route_results.insert(failed), &sending.envelope),
     };
 
-    let mut failed = FailedSinks::default();
-    for sink in failures.into_iter().flatten() {
-        failed.sinks.push(sink.named.clone());
-        failed.serial = sink.serial;
-    }
     if !failed.sinks.is_empty() || !error.class().is_retryable() {
         return Attempted::Failed(error, failed);
     }
@@ -283,9 +294,11 @@ impl Routed<'_> {
     /// Makes one delivery. Returns `None` if a swap has ended its wait for the sink.
     async fn deliver(
         &self,
-        sink: &SinkGuard,
-        capacity: &SinkCapacity,
-        ctx: &DeliveryContext,
+        Part {
+            sink,
+            capacity,
+            ctx,
+        }: &Part<'_>,
         turn: Arc<Turn<'_>>,
         time: &TimeLimit,
     ) -> Option<Answer> {
@@ -336,9 +349,12 @@ fn capacity_of(sink: &SinkGuard, capacities: &Pool) -> Arc<SinkCapacity> {
     // The key is the memory address of the sink. The capacity keeps the sink alive, so no other
     // sink can reuse the address meanwhile.
     let (instance, named) = (sink.instance(), || Some(sink.named.clone()));
-    let key = format!("{:p}", Arc::as_ptr(instance).cast::<()>());
+    let mut key = [0; 2 * size_of::<usize>()];
+    let address = Arc::as_ptr(instance).addr().to_ne_bytes();
+    hex::encode_to_slice(address, &mut key).expect("a byte has two digits");
+    let key = str::from_utf8(&key).expect("digits are ASCII");
     let create = || Ok::<_, Infallible>(SinkCapacity::new(Arc::clone(instance), named()));
-    let Ok(capacity) = capacities.get_or_try_create(&key, create);
+    let Ok(capacity) = capacities.get_or_try_create(key, create);
     capacity
 }
 

@@ -59,7 +59,7 @@ struct Entry {
     room: Room,
     is_active: bool,
     waker: Option<Waker>,
-    _groupings: Box<[Arc<Grouping>]>,
+    _groupings: SmallVec<[Arc<Grouping>; 1]>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
