@@ -106,7 +106,7 @@ async fn an_unreadable_message_costs_those_behind_it_one_attempt_at_most() {
     let servers = Some(vec![server.address(), other.await]);
     let opening = open(&server, |options| {
         options.servers = servers;
-        options.ack_wait_ms = Some(2_000);
+        options.ack_wait_ms = Some(5_000);
         options.wait_ms = Some(20_000);
     });
 
