@@ -9,7 +9,7 @@ git rev-parse --git-dir >/dev/null 2>&1 || fail "needs a git clone, to list the 
 exempt=(
     scripts/{boto3_operations,nats_stream}.py
     scripts/integration/{emulator,enqueue}.py
-    scripts/{boto3,imports,instructions,nats,page,with_postgres}.sh
+    scripts/{boto3,imports,nats,page,with_postgres}.sh
 )
 files() {
     git ls-files --cached --others --exclude-standard -- "$@" "${exempt[@]/#/:!}"
