@@ -376,6 +376,13 @@ tenants --few 5 --many 50 --changes 20 --seconds 2 --rate 20
 EOF
 }
 
+stage_broker_clusters() {
+    scenarios <<EOF
+broker_clusters --sinks kafka
+broker_clusters --sinks nats
+EOF
+}
+
 # The seeds below 200 that the test leaves out only because their outage has hundreds of tenants.
 stage_outages() {
     local seed

@@ -15,7 +15,7 @@ set -euo pipefail
 # shellcheck source=scripts/lib/jvm.sh
 source "$(dirname "$0")/lib/jvm.sh"
 
-resolve_classpath org.apache.kafka:kafka_2.13:4.1.2 org.slf4j:slf4j-simple:1.7.36
+resolve_kafka
 read -r plain secure controller < <(free_ports 3)
 username=dispatcher
 password=$(openssl rand -hex 16)

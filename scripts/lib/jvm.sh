@@ -34,6 +34,15 @@ resolve_classpath() { # GROUP:ARTIFACT:VERSION...
     mv "$folder/jars" "$jars"
 }
 
+resolve_kafka() {
+    resolve_classpath org.apache.kafka:kafka_2.13:4.1.2 org.slf4j:slf4j-simple:1.7.36
+}
+
+# Prints one argument per line, for a program that starts its own servers.
+print_java_command() {
+    printf '%s\n' "$(command -v java)" "${jvm_options[@]}" --class-path "$classpath"
+}
+
 start_java_server() { # PATTERN JAVA_ARGUMENT...
     start_server "$1" java "${jvm_options[@]}" --class-path "$classpath" "${@:2}"
 }

@@ -45,9 +45,11 @@ def parse_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def build_release(with_kafka: bool) -> Path:
+def build_release(args: argparse.Namespace) -> Path:
     build = ["cargo", "build", "--quiet", "--release", "--package", "dispatcher"]
-    if with_kafka:
+    if "worker" in args and not args.worker:
+        build += ["--package", "worker"]
+    if "kafka" in getattr(args, "sinks", ()):
         build += ["--features", "kafka"]
     subprocess.run(build, cwd=REPOSITORY, check=True)
     target = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
@@ -63,8 +65,7 @@ async def run(args: argparse.Namespace) -> None:
 
 def main() -> None:
     args = parse_arguments()
-    with_kafka = args.name == "swap" and "kafka" in args.sinks
-    args.dispatcher = args.dispatcher or build_release(with_kafka)
+    args.dispatcher = args.dispatcher or build_release(args)
     print(f"{args.name} on {args.store}")
     try:
         asyncio.run(run(args))

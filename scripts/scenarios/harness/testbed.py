@@ -68,7 +68,8 @@ async def testbed(
             ledger = Ledger(Journal(directory.name, excused=excused))
             yield Testbed(dispatcher, ledger, directory, http, cleanup)
         except Exception:
-            for log in sorted(directory.rglob("*.log")):
+            # Kafka's binary segments have the same suffix, and numbers as names.
+            for log in sorted(directory.rglob("[!0-9]*.log")):
                 tail = log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
                 print(f"--- {log.name}", *tail, sep="\n", file=sys.stderr)
             raise

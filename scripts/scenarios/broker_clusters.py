@@ -1,0 +1,178 @@
+"""A dispatcher and two workers on a three-node NATS or Kafka cluster with faults.
+
+Under steady traffic, the broker's nodes get a rolling restart, then each is killed in
+turn, and then each worker is restarted. The programs have their default settings, except
+that the workers dead-letter a message after five attempts.
+
+Fails if a hook is lost, altered or dead-lettered, if delivery does not resume while a
+killed node or a stopped worker is down, or if a program does not become healthy again.
+"""
+
+import time
+from argparse import ArgumentParser, Namespace
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import cycle, pairwise
+
+from .harness.checks import ScenarioError, poll, require, wait_until
+from .harness.clusters import DEAD_LETTERS, NODES, Cluster, KafkaCluster, NatsCluster
+from .harness.ledger import Hook, Ledger
+from .harness.node import Node, configuration
+from .harness.options import add_sinks, add_size, add_store, executable
+from .harness.report import Table
+from .harness.senders import HttpSender, traffic
+from .harness.store import StoreKind, create_store
+from .harness.testbed import Testbed, testbed
+from .harness.worker import Worker
+
+CLUSTERS: dict[str, type[Cluster]] = {"nats": NatsCluster, "kafka": KafkaCluster}
+# Kafka records are keyed by tenant, and both workers' partitions need traffic.
+TENANTS = [f"tenant{number}" for number in range(16)]
+MAX_ATTEMPTS = 5
+
+
+@dataclass(frozen=True)
+class Pipeline:
+    ledger: Ledger
+    cluster: Cluster
+    dispatcher: Node
+    workers: list[Worker]
+
+    async def check_delivery(self) -> None:
+        """Requires that a new hook of each tenant, and all earlier ones, are handled."""
+        goal = len(self.ledger.hooks) + len(TENANTS)
+        await wait_until(lambda: len(self.ledger.hooks) >= goal, "new hooks")
+        await self.check_conservation()
+
+    async def check_conservation(self) -> None:
+        try:
+            await self.ledger.verify()
+        finally:
+            # A dead letter explains a missing hook better than the timeout does.
+            dead = (await self.dispatcher.api("GET", "/v1/dlq"))["total"]
+            require(dead == 0, f"the dispatcher dead-lettered {dead} hooks")
+            dead = await self.cluster.dead_letters()
+            require(dead == 0, f"the workers dead-lettered {dead} hooks")
+
+    async def check_recovery(self) -> None:
+        for worker in self.workers:
+            # Otherwise, one worker could hide that the other has stalled.
+            await worker.wait_for_hook()
+        await self.check_delivery()
+        for worker in self.workers:
+            async for _ in poll(f"{worker.name} to be healthy", interval=0.5):
+                if await worker.is_healthy():
+                    break
+        async for _ in poll("the dispatcher to be healthy", interval=0.5):
+            status = await self.dispatcher.api("GET", "/v1/sinks")
+            [sink] = status["sinks"]
+            is_current = sink["state"] == "healthy" and not sink["lagging"]
+            if is_current and not status["problems"]:
+                break
+
+
+async def restart_nodes(pipeline: Pipeline) -> None:
+    for node in NODES:
+        await pipeline.cluster.shut_down(node)
+        await pipeline.cluster.start_nodes(node)
+
+
+async def crash_node(node: int, pipeline: Pipeline) -> None:
+    await pipeline.cluster.kill(node)
+    await pipeline.check_delivery()
+    await pipeline.cluster.start_nodes(node)
+
+
+async def restart_workers(pipeline: Pipeline) -> None:
+    for worker in pipeline.workers:
+        await worker.shut_down()
+        await pipeline.check_delivery()
+        await worker.start()
+        await worker.wait_for_hook()
+
+
+FAULTS: dict[str, Callable[[Pipeline], Awaitable[None]]] = {
+    "rolling restart": restart_nodes,
+    **{f"crash of node {node}": partial(crash_node, node) for node in NODES},
+    "worker restarts": restart_workers,
+}
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    add_store(parser, *StoreKind)
+    add_sinks(parser, *CLUSTERS)
+    add_size(parser, "--rate", 10, "hooks per second")
+    parser.add_argument(
+        "--worker",
+        type=executable,
+        metavar="PATH",
+        help="binary of the workers (default: `worker` beside the dispatcher)",
+    )
+    parser.add_argument(
+        "--second-worker",
+        type=executable,
+        metavar="PATH",
+        help="another binary for the second worker, such as an earlier release",
+    )
+
+
+async def start_pipeline(bed: Testbed, broker: str, args: Namespace) -> Pipeline:
+    first = args.worker or args.dispatcher.with_name("worker")
+    require(first.is_file(), f"{first} does not exist; pass --worker")
+    cluster = await CLUSTERS[broker].start(bed)
+    store = await create_store(bed, args.store)
+    config = configuration(store.url, main=cluster.sink())
+    dispatcher = await Node.start(bed, config, "dispatcher")
+    policy = {"max_attempts": MAX_ATTEMPTS, "dead_letter": DEAD_LETTERS}
+    workers = [
+        Worker(bed, binary, cluster.source() | policy, f"worker-{index}")
+        for index, binary in enumerate([first, args.second_worker or first])
+    ]
+    for worker in workers:
+        await worker.start()
+    return Pipeline(bed.ledger, cluster, dispatcher, workers)
+
+
+def measure(pipeline: Pipeline, since: float) -> list[object]:
+    """The table's figures for the hooks that were handled after `since`."""
+    times = [worker.handled_at for worker in pipeline.workers]
+    handled = [sum(at > since for at in each) for each in times]
+    pause = max(b - a for each in times for a, b in pairwise(each) if b > since)
+    delays = [
+        hook.delivery_delay
+        for hook in pipeline.ledger.hooks.values()
+        if hook.has_arrived and hook.arrived_at > since
+    ]
+    shares = " + ".join(map(str, handled))
+    return [
+        shares,
+        sum(handled) - len(delays),
+        f"{pause:.1f} s",
+        f"{max(delays):.1f} s",
+    ]
+
+
+async def run_faults(broker: str, args: Namespace, table: Table) -> None:
+    async with testbed(args.dispatcher) as bed:
+        pipeline = await start_pipeline(bed, broker, args)
+        sender, tenants = HttpSender(bed, pipeline.dispatcher), cycle(TENANTS)
+        async with traffic([sender], lambda _: Hook(next(tenants)), args.rate):
+            await pipeline.check_recovery()
+            for name, inject in FAULTS.items():
+                started_at = time.monotonic()
+                try:
+                    await inject(pipeline)
+                    await pipeline.check_recovery()
+                except ScenarioError as error:
+                    raise ScenarioError(f"{broker}, {name}: {error}") from error
+                table.row(broker, name, *measure(pipeline, started_at))
+        await pipeline.check_conservation()
+
+
+async def run(args: Namespace) -> None:
+    fault = "fault".rjust(max(map(len, FAULTS)))
+    figures = ["handled", "duplicates", "longest pause", "longest delay"]
+    table = Table("broker", fault, *figures)
+    for broker in args.sinks:
+        await run_faults(broker, args, table)
