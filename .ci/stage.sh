@@ -28,8 +28,19 @@ stage_test_programs() {
     cargo test --workspace --no-run --locked --message-format json-render-diagnostics >"$TEST_PROGRAMS"
 }
 
+is_full_size() {
+    [ "${TEST_SIZE:-}" = full ]
+}
+
 stage_programs() {
-    scripts/programs.sh
+    if is_full_size; then
+        scripts/programs.sh
+        return
+    fi
+    # With the examples, the dependencies have the features of the tests, and are not compiled again.
+    # The tests' own programs have no Kafka plugin, so these go to another directory.
+    CARGO_BUILD_BUILD_DIR=$(target_dir) cargo build --workspace --bins --examples --locked \
+        --features dispatcher/kafka,worker/kafka --target-dir "$(target_dir)/programs"
 }
 
 stage_baseline() {
@@ -54,7 +65,7 @@ stage_clippy() {
     # Workspaces of their own, checked in this one's target directory, which has most of their dependencies.
     step "the benchmark, without its heavy peers"
     local brokers=nats
-    [ "${TEST_SIZE:-}" != full ] || brokers=kafka
+    ! is_full_size || brokers=kafka
     cargo clippy --manifest-path examples/benchmark/Cargo.toml --target-dir "$(target_dir)" \
         --no-default-features --features "$brokers" --all-targets --locked -- -D warnings
 
@@ -135,6 +146,11 @@ stage_manual() {
 
     step "the quickstart, tenants, send and a backup, in bash and zsh"
     scripts/story.sh
+
+    if ! is_full_size; then
+        echo "== SKIPPED: the programs outside the workspace need TEST_SIZE=full"
+        return
+    fi
 
     step "a plugin outside the workspace"
     scripts/external_plugin.sh
@@ -220,7 +236,7 @@ stage_test() {
 
     while IFS= read -r command; do
         # A full run takes too long to repeat for each program that fails.
-        [ "${TEST_SIZE:-}" != full ] || command=${command/#cargo test/cargo test --no-fail-fast}
+        ! is_full_size || command=${command/#cargo test/cargo test --no-fail-fast}
         readme_command "$command"
     done <<<"$commands"
 }

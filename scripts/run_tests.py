@@ -31,7 +31,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 # Each of these can use every core. They run in turn and at a lower priority, so that they starve
 # neither one another nor the plugins' suites, whose timeouts are short.
-CPU_BOUND = {"dispatch-api/it", "dispatcher/dispatcher", "dispatcher/it"}
+CPU_BOUND = {"dispatch-api/it", "dispatcher/dispatcher", "dispatcher/it", "sink-sqs/it"}
 OTHERS_AT_ONCE = 2
 TOTALS = re.compile(r"\btest result: \S+ (\d+) passed; (\d+) failed")
 

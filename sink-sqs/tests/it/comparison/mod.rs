@@ -29,7 +29,7 @@ mod situation;
 mod table;
 mod world;
 
-use std::env;
+use std::{env, thread};
 
 use self::bounds::Violation;
 use self::outcome::{Outcome, print_heading, print_row};
@@ -44,16 +44,26 @@ fn the_library_is_never_much_worse_than_a_plain_loop() {
     rows.retain(|row| row.name.contains(&selected));
     assert!(!rows.is_empty(), "COMPARISON_ROWS selects no row");
 
+    // On one thread, this test would outlast all the others of its program.
+    let comparisons: Vec<Comparison> = thread::scope(|scope| {
+        let compare = |row: &Situation| compare(*row, Program::Library, 1, bounds::of_table);
+        let threads = rows
+            .chunks(rows.len().div_ceil(4))
+            .map(|rows| scope.spawn(move || Vec::from_iter(rows.iter().map(compare))));
+        let threads = Vec::from_iter(threads).into_iter();
+        threads.flat_map(|it| it.join().unwrap()).collect()
+    });
+
     let mut failures = Vec::new();
     print_heading();
-    for row in rows {
+    for (row, comparison) in rows.iter().zip(comparisons) {
         let Comparison {
             subject,
             plain,
             violations,
-        } = compare(row, Program::Library, 1, bounds::of_table);
+        } = comparison;
 
-        print_row(&row, &subject, &plain, violations.is_empty());
+        print_row(row, &subject, &plain, violations.is_empty());
         failures.extend(violations.iter().map(|it| format!("{}: {it}", row.name)));
     }
 
