@@ -112,8 +112,8 @@ impl HostServices {
     /// and a busy one adapts its number of requests to the queue. The NATS, Kafka and HTTP sinks
     /// are not affected.
     ///
-    /// The messages do not change. A sink's explicit options take precedence, as does
-    /// [`with_sink_concurrency`](Self::with_sink_concurrency).
+    /// The messages do not change. A sink's explicit options take precedence. For a batching sink
+    /// that is built by name, so does [`with_sink_concurrency`](Self::with_sink_concurrency).
     #[must_use]
     pub fn for_application() -> Self {
         Self {

@@ -33,8 +33,8 @@ macro_rules! options_with_connection {
                 #[schemars(extend("x-destination" = "server"))]
                 pub servers: Option<Vec<String>>,
                 $($own)*
-                /// The request timeout in milliseconds, including connecting. A receive adds `wait_ms`.
-                /// 1 to 300000. Default: 5000.
+                /// The request timeout in milliseconds, including connecting. A receive adds `wait_ms`,
+                /// and continues while its messages arrive. 1 to 300000. Default: 5000.
                 #[schemars(range(min = 1, max = 300_000))]
                 pub timeout_ms: Option<u64>,
                 /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,

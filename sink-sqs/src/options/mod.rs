@@ -150,7 +150,8 @@ options_with_connection! {
         pub max_message_bytes: Option<u64>,
         /// Whether deliveries are sent in batches. Default true.
         pub batch: Option<bool>,
-        /// How long a batch waits to fill, in milliseconds. 1 to 60000, default 20.
+        /// How long a batch waits to fill, in milliseconds. 1 to 60000. Default: 20, or 1 with
+        /// `HostServices::for_application`.
         #[schemars(range(min = 1, max = 60_000))]
         pub batch_linger_ms: Option<u64>,
         /// The maximum number of messages per batch. 1 to 10. Default: 10.
@@ -170,7 +171,8 @@ options_with_connection! {
         #[schemars(range(min = 1))]
         pub batch_queue_tenant_max: Option<u64>,
         /// The maximum number of batches in flight. 1 to 1024. Default: the sink's `concurrency`,
-        /// or the host's `sink_concurrency` (8).
+        /// or the host's `sink_concurrency` (8). With `HostServices::for_application`, the default
+        /// starts at 128 and adapts.
         #[schemars(range(min = 1, max = 1_024))]
         pub batch_max_inflight: Option<u64>,
     }

@@ -79,6 +79,7 @@ fn the_setting_changes_only_the_limits_that_are_not_explicit() {
     let rows = [
         (HostServices::new(), json!({}), (true, 8)),
         (application(), json!({}), (false, 20)),
+        (application(), json!({"batch_max_entries": 1}), (false, 128)),
         (application(), json!({"batch_linger_ms": 20}), (true, 20)),
         (application(), json!({"concurrency": 8}), (false, 8)),
         (application(), json!({"batch_max_inflight": 3}), (false, 3)),

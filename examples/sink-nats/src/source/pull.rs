@@ -2,7 +2,7 @@
 //! listens to each pull until the server has ended it.
 
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -50,6 +50,8 @@ pub(super) struct Puller {
     ack_wait: Duration,
     replays: bool,
     mode: Mutex<Mode>,
+    /// The most messages of a pull. Only a slow link lowers it.
+    link_limit: AtomicUsize,
 }
 
 impl Puller {
@@ -60,6 +62,7 @@ impl Puller {
             ack_wait: durable.ack_wait,
             replays: durable.replays,
             mode: Mutex::new(Mode::Batches),
+            link_limit: AtomicUsize::new(usize::MAX),
         }
     }
 
@@ -114,13 +117,23 @@ impl Puller {
             .allows_batch(&connection.server_id, self.ack_wait);
         if allows_batch && max > 1 {
             let (began, expiry) = (Instant::now(), wait.min(BATCH_EXPIRY));
-            let has_messages = AtomicBool::new(false);
-            let on_message = flagging(&has_messages, on_message);
-            self.request(&connection, max, expiry, deadline, &on_message)
-                .await?;
+            let limit = self.link_limit.load(Ordering::Relaxed);
+            let count = AtomicUsize::new(0);
+            let counting = |message| {
+                count.fetch_add(1, Ordering::Relaxed);
+                on_message(message);
+            };
+            let pulled = self
+                .request(&connection, max.min(limit), expiry, deadline, &counting)
+                .await;
+
+            let count = count.into_inner();
+            let limit = next_link_limit(limit, count, began.elapsed(), self.ack_wait);
+            self.link_limit.store(limit, Ordering::Relaxed);
+            pulled?;
 
             wait = wait.saturating_sub(began.elapsed());
-            if has_messages.load(Ordering::Relaxed) || wait.is_zero() {
+            if count > 0 || wait.is_zero() {
                 return Ok(());
             }
         }
@@ -142,7 +155,10 @@ impl Puller {
         let request = json!({"batch": max, "no_wait": true, "expires": nanos(expiry)});
         let message = Outgoing::new(self.subject.as_str(), request.to_string());
         let has_progressed = AtomicBool::new(false);
-        let on_message = flagging(&has_progressed, on_message);
+        let on_message = |message| {
+            has_progressed.store(true, Ordering::Relaxed);
+            on_message(message);
+        };
         let max_gap = self.api.settings.timeout;
 
         let ended = tokio::select! {
@@ -234,17 +250,42 @@ impl Mode {
     }
 }
 
-/// Returns a callback that sets `flag`, and passes its message on.
-fn flagging(flag: &AtomicBool, on_message: OnMessage<'_>) -> impl Fn(Message) + Send + Sync {
-    move |message| {
-        flag.store(true, Ordering::Relaxed);
-        on_message(message);
+/// Returns the limit that follows a pull of `count` messages.
+///
+/// The server starts the ack waits of a whole pull at once, and the source can extend only those of
+/// the messages that have arrived. Pulls that take too long would repeat the same messages until
+/// they are dead-lettered.
+fn next_link_limit(limit: usize, count: usize, took: Duration, ack_wait: Duration) -> usize {
+    if count > 0 && took > ack_wait / 2 {
+        let fitting = count as f64 * (ack_wait / 4).div_duration_f64(took);
+        (fitting as usize).max(1)
+    } else if count == limit && took < ack_wait / 8 {
+        limit * 2
+    } else {
+        limit
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_link_limit_follows_the_speed_of_the_link() {
+        // The limit, the messages and the seconds of a pull, and the next limit.
+        for (limit, count, seconds, expected) in [
+            (usize::MAX, 256, 19, usize::MAX),
+            (usize::MAX, 256, 80, 32),
+            (usize::MAX, 0, 80, usize::MAX),
+            (32, 1, 80, 1),
+            (32, 32, 10, 32),
+            (32, 5, 1, 32),
+            (32, 32, 1, 64),
+        ] {
+            let (took, ack_wait) = (Duration::from_secs(seconds), Duration::from_secs(40));
+            assert_eq!(next_link_limit(limit, count, took, ack_wait), expected);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn batches_resume_two_ack_waits_after_the_pull_that_follows_a_loss() {
