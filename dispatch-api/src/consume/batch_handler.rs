@@ -28,6 +28,13 @@ use crate::contract::source::{Source, Subscription, SubscriptionPlan};
 use crate::support::rate_limited_log::RateLimitedLog;
 use crate::support::stop::Stop;
 
+/// The unsettled batches of a source that limits them itself. It needs that many to find enough
+/// different keys, and can exceed them to reach other partitions.
+const UNSETTLED_BATCHES: usize = 8;
+/// With followers, one batch is handled, the next one waits, and a third covers their receives. More
+/// would let the groups of a partition drift apart, and a restart would repeat the difference.
+const UNSETTLED_BATCHES_WITH_FOLLOWERS: usize = 3;
+
 impl Consumer {
     /// Lets a call of [`run_batches_until`](Self::run_batches_until) have several records of one
     /// Kafka key. Without this option, a topic with few keys gives very small batches.
@@ -104,6 +111,11 @@ impl Consumer {
         });
         let followers = Arc::new(Followers::new(max));
         self.shared.followers = self.many_per_key.then(|| Arc::clone(&followers));
+        self.shared.source_limit = Some(max.saturating_mul(match self.many_per_key {
+            true => UNSETTLED_BATCHES_WITH_FOLLOWERS,
+            false => UNSETTLED_BATCHES,
+        }));
+
         let calls = Calls {
             followers,
             handler,

@@ -42,9 +42,6 @@ use crate::contract::source::delivery::Delivery;
 const MAX_UNSETTLED_PER_HANDLER: usize = 10;
 /// With batches, a handler receives its next batch while the previous one is being settled.
 const MAX_BATCHED_PER_HANDLER: usize = 2 * MAX_UNSETTLED_PER_HANDLER;
-/// With followers, one batch is handled, the next one waits, and a third covers their receives. More
-/// would let the groups of a partition drift apart, and a restart would repeat the difference.
-const BATCHES_WITH_FOLLOWERS: usize = 3;
 /// During a shutdown, a group continues only if twice its last handler's time remains, plus this
 /// time for a settlement. The deadline would otherwise cancel a handler that need not have started.
 const STOP_MARGIN: Duration = Duration::from_secs(1);
@@ -77,6 +74,7 @@ pub(super) struct Deliveries<H> {
     /// The number of occupied handlers. A delivery occupies its handler for as long as it keeps its
     /// group busy, because the group's next delivery takes the handler over.
     handlers: usize,
+    source_limit: Option<usize>,
     /// Whether the source limits the deliveries that wait behind their groups.
     is_limit_delegated: bool,
     started_receives: u64,
@@ -113,6 +111,7 @@ impl<H: Handler> Deliveries<H> {
             events,
             active: 0,
             handlers: 0,
+            source_limit: consumer.source_limit,
             is_limit_delegated: false,
             started_receives: 0,
             ended_receives: 0,
@@ -155,12 +154,7 @@ impl<H: Handler> Deliveries<H> {
     /// Offers the source to limit the unsettled deliveries itself. Call it whenever the number of
     /// held deliveries may have changed, because those must not keep a probe from arriving.
     pub(super) fn delegate_limit(&mut self, subscription: &dyn Subscription) {
-        let limit = match &self.followers {
-            Some(it) if self.broker.overlaps_acks => {
-                it.batch_size.saturating_mul(BATCHES_WITH_FOLLOWERS)
-            }
-            _ => self.max_unsettled(),
-        };
+        let limit = self.source_limit.unwrap_or_else(|| self.max_unsettled());
         let limit = NonZeroUsize::new(limit.saturating_add(self.held.len()));
         self.is_limit_delegated = limit.is_some_and(|it| subscription.limit_unsettled(it));
     }

@@ -19,6 +19,8 @@ pub(super) struct Shared {
     pub(super) has_call_timed_out: watch::Sender<bool>,
     /// Set only by a batch handler with `many_per_key`.
     pub(super) followers: Option<Arc<Followers>>,
+    /// The limit that a batch handler passes to `Subscription::limit_unsettled`.
+    pub(super) source_limit: Option<usize>,
 }
 
 impl Shared {
@@ -29,6 +31,7 @@ impl Shared {
             health: watch::Sender::new(ConsumerHealth::NotConsuming),
             has_call_timed_out: watch::Sender::new(false),
             followers: None,
+            source_limit: None,
         }
     }
 }

@@ -85,8 +85,8 @@
 //!
 //! One member handles the records of a key in order, without waiting for their commits. An ack
 //! commits the record's offset once all earlier records of the partition are settled. After a crash
-//! or a rebalance, the records beyond the committed offset are [redelivered](#duplicates). A batch
-//! handler without `many_per_key` counts as a `concurrency` of twice its batch size.
+//! or a rebalance, the records beyond the committed offset are [redelivered](#duplicates). For a batch
+//! handler, the size of a batch takes the place of `concurrency` in that bound.
 //!
 //! A rebalance does not cancel a running handler, which can therefore finish after the new member
 //! has handled later records of its key. `Received::lease` reports that the partition was lost.
