@@ -10,18 +10,33 @@ pub(super) struct Original {
     pub(super) offset: i64,
 }
 
+/// The partition and the offset of a record's first copy or dead letter.
+pub(super) type Places = BTreeMap<usize, (usize, i64)>;
+
+/// The ends of the partitions of the topic and of its dead-letter topic.
+#[derive(Clone)]
+pub(super) struct Ends {
+    pub(super) topic: Vec<i64>,
+    pub(super) dead: Vec<i64>,
+}
+
 /// A record's body is its index in `originals`.
 #[derive(Default)]
 pub(super) struct Ledger {
     pub(super) originals: Vec<Original>,
     pub(super) calls: usize,
     pub(super) handled: BTreeSet<usize>,
-    pub(super) dead: BTreeSet<usize>,
-    pub(super) copied: BTreeSet<usize>,
+    pub(super) dead: Places,
+    pub(super) copied: Places,
+    /// Whether the topic has rejected copies, whose records then wait in memory.
+    pub(super) has_retries_in_place: bool,
     /// The keys that each member is handling.
     running: BTreeSet<(usize, String)>,
-    /// Records that were passed over unhandled, which only a copy or a dead letter excuses.
-    passed: BTreeMap<usize, &'static str>,
+    /// Records that were unhandled when a later one of their key succeeded.
+    overtaken: BTreeSet<usize>,
+    /// Records that were committed unhandled, with the ends at that time. A copy or a dead letter
+    /// must lie before those.
+    committed: BTreeMap<usize, Ends>,
     /// Records that were the first of their key in a failed call. No other may lose an attempt.
     tried: BTreeSet<usize>,
     /// Records that have failed in a call of their own. No other may be dead-lettered.
@@ -67,38 +82,51 @@ impl Ledger {
     pub(super) fn succeeded(&mut self, received: &Received) {
         let number = number_of(received.body());
         let key = received.group().unwrap();
-        self.pass("overtaken", |other, it| other < number && it.key == key);
+        let earlier = self.unhandled(|other, it| other < number && it.key == key);
+        self.overtaken.extend(earlier);
         self.handled.insert(number);
     }
 
-    pub(super) fn committed(&mut self, partition: i32, offset: i64) {
-        self.pass("committed", |_, it| {
-            it.partition == partition && it.offset < offset
-        });
+    /// `ends` must have been read after `offset`.
+    pub(super) fn committed(&mut self, partition: i32, offset: i64, ends: &Ends) {
+        for number in self.unhandled(|_, it| it.partition == partition && it.offset < offset) {
+            self.committed.entry(number).or_insert_with(|| ends.clone());
+        }
     }
 
-    fn pass(&mut self, how: &'static str, is_passed: impl Fn(usize, &Original) -> bool) {
-        for (number, original) in self.originals.iter().enumerate() {
-            if is_passed(number, original) && !self.handled.contains(&number) {
-                self.passed.insert(number, how);
-            }
-        }
+    fn unhandled(&self, is_wanted: impl Fn(usize, &Original) -> bool) -> Vec<usize> {
+        let numbers = (0..self.originals.len()).filter(|it| !self.handled.contains(it));
+        Vec::from_iter(numbers.filter(|it| is_wanted(*it, &self.originals[*it])))
     }
 
     /// Returns all faults of a finished run.
     pub(super) fn check(&self) -> Vec<String> {
-        let mut faults = self.faults.clone();
-        for number in 0..self.originals.len() {
-            let is_dead = self.dead.contains(&number);
-            let fault = match self.passed.get(&number) {
-                _ if is_dead && !self.failed_alone.contains(&number) => "dead-lettered",
-                _ if self.copied.contains(&number) && !self.tried.contains(&number) => "retried",
-                _ if !is_dead && !self.handled.contains(&number) => "lost",
-                Some(how) if !is_dead && !self.copied.contains(&number) => how,
-                _ => continue,
-            };
-            faults.push(format!("record {number} was {fault}"));
+        let faults = (0..self.originals.len())
+            .filter_map(|number| Some(format!("record {number} was {}", self.fault(number)?)));
+        self.faults.iter().cloned().chain(faults).collect()
+    }
+
+    fn fault(&self, number: usize) -> Option<&'static str> {
+        let (dead, copy) = (self.dead.get(&number), self.copied.get(&number));
+        let is_before = |place: Option<&(usize, i64)>, ends: &[i64]| {
+            place.is_some_and(|(partition, offset)| *offset < ends[*partition])
+        };
+        let is_stored = |ends: &Ends| is_before(dead, &ends.dead) || is_before(copy, &ends.topic);
+        let is_tried = self.tried.contains(&number);
+        let has_left = dead.is_some() || copy.is_some() || self.has_retries_in_place && is_tried;
+
+        if dead.is_some() && !self.failed_alone.contains(&number) {
+            Some("dead-lettered")
+        } else if copy.is_some() && !is_tried {
+            Some("retried")
+        } else if dead.is_none() && !self.handled.contains(&number) {
+            Some("lost")
+        } else if self.committed.get(&number).is_some_and(|it| !is_stored(it)) {
+            Some("committed")
+        } else if self.overtaken.contains(&number) && !has_left {
+            Some("overtaken")
+        } else {
+            None
         }
-        faults
     }
 }

@@ -16,12 +16,14 @@ use dispatch_api::consume::{Consumer, ConsumerReport, ConsumerSettings, Received
 use dispatch_api::routes::RateLimit;
 use fastrand::Rng;
 use rdkafka::Message as _;
+use rdkafka::message::OwnedMessage;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use self::ledger::{Ledger, Original, keys_of, number_of};
+use self::ledger::{Ends, Ledger, Original, Places, keys_of, number_of};
 use self::topics::{PARTITIONS, Topics};
 use crate::consuming::put;
 use crate::positions::reject_commits;
@@ -55,6 +57,7 @@ enum Event {
     Restart,
     Join,
     RejectCommits,
+    RejectCopies,
 }
 
 #[derive(Debug)]
@@ -74,7 +77,12 @@ struct Plan {
 impl Plan {
     fn draw(seed: u64, rng: &mut Rng) -> Self {
         let apis = [Api::Single, Api::Batches, Api::ManyPerKey];
-        let events = [Event::Restart, Event::Join, Event::RejectCommits];
+        let events = [
+            Event::Restart,
+            Event::Join,
+            Event::RejectCommits,
+            Event::RejectCopies,
+        ];
         Self {
             api: apis[seed as usize % apis.len()],
             size: rng.choice([1, 4, 20]).unwrap(),
@@ -236,11 +244,32 @@ impl World {
     /// Notes the group's offsets, and returns whether it has consumed the topic.
     fn observe(&self, topics: &Topics) -> bool {
         let committed = topics.committed();
+        let ends = Ends {
+            topic: topics.ends(TOPIC),
+            dead: topics.ends("dead"),
+        };
         for (partition, offset) in (0..).zip(&committed) {
-            self.ledger().committed(partition, *offset);
+            self.ledger().committed(partition, *offset, &ends);
         }
-        committed == topics.ends(TOPIC)
+        committed == ends.topic
     }
+
+    fn reject_copies(&self, cluster: &Cluster) {
+        self.ledger().has_retries_in_place = true;
+        let violation = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+        cluster
+            .mock
+            .request_errors(RDKafkaApiKey::Produce, &[violation; 5]);
+    }
+}
+
+/// `records` must be in the order of their partitions' logs.
+fn first_places(records: &[OwnedMessage]) -> Places {
+    let place = |it: &OwnedMessage| (it.partition() as usize, it.offset());
+    let newest_first = records.iter().rev();
+    let mut places = Places::new();
+    places.extend(newest_first.map(|it| (number_of(it.payload().unwrap()), place(it))));
+    places
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -274,6 +303,7 @@ async fn run(seed: u64) {
             Event::Restart => stops[0] = world.join(&cluster, &mut members),
             Event::Join => stops.push(world.join(&cluster, &mut members)),
             Event::RejectCommits => reject_commits(&cluster, 5),
+            Event::RejectCopies => world.reject_copies(&cluster),
         }
         sleep(rng.u32(..200) * MILLI).await;
     }
@@ -289,16 +319,10 @@ async fn run(seed: u64) {
         );
     }
     let mut ledger = world.ledger();
-    let copies = topics
-        .records(TOPIC)
-        .into_iter()
-        .filter(|it| it.headers().is_some());
-    ledger.copied = copies.map(|it| number_of(it.payload().unwrap())).collect();
-    ledger.dead = topics
-        .records("dead")
-        .iter()
-        .map(|it| number_of(it.payload().unwrap()))
-        .collect();
+    let mut copies = topics.records(TOPIC);
+    copies.retain(|it| it.headers().is_some());
+    ledger.copied = first_places(&copies);
+    ledger.dead = first_places(&topics.records("dead"));
     let faults = ledger.check();
     assert!(faults.is_empty(), "seed {seed}: {faults:#?}");
 }
