@@ -453,6 +453,10 @@ impl ConsumerContext for Context {
         let Rebalance::Revoke(revoked) = rebalance else {
             return;
         };
+        if consumer.assignment_lost() {
+            self.offsets().evicted();
+        }
+
         let revoked_partitions = partitions(revoked);
         if let Err(error) = self.hand_over(consumer, revoked) {
             tracing::warn!(error = %ErrorChain(&error), "failed to commit revoked partitions");

@@ -17,6 +17,9 @@ const NO_OFFSET: i64 = -1;
 /// The time within which the second lookup of a partition's beginning takes effect.
 const MAX_RESET_DELAY: Duration = Duration::from_secs(30);
 
+/// A member that is evicted this often without a commit makes no progress.
+const MAX_EVICTIONS: u32 = 3;
+
 /// The state of a partition, from its first record or its starting position until it is revoked.
 struct Partition {
     assignment: u64,
@@ -51,6 +54,8 @@ pub(super) struct Offsets {
     pub(super) buffer: Buffer,
     /// Whether the latest commit has failed.
     pub(super) is_commit_failing: bool,
+    /// The evictions that have cost handled records their commit since the last confirmed one.
+    evictions: u32,
     /// The assigned partitions from which the client is not fetching.
     pub(super) paused: BTreeSet<i32>,
     /// Whether the group has assigned this member its partitions, and no rebalance is under way.
@@ -66,6 +71,7 @@ impl Offsets {
             assignments: 0,
             buffer: Buffer::new(buffer_bytes),
             is_commit_failing: false,
+            evictions: 0,
             paused: BTreeSet::new(),
             has_joined: false,
             is_closed: false,
@@ -239,6 +245,7 @@ impl Offsets {
 
     /// Records that the brokers have confirmed these offsets.
     pub(super) fn committed(&mut self, positions: &[(i32, i64)]) {
+        self.evictions = 0;
         for (number, position) in positions {
             if let Some(partition) = self.partitions.get_mut(number) {
                 partition.committed = partition.committed.max(*position);
@@ -276,6 +283,19 @@ impl Offsets {
     pub(super) fn count_due(&mut self, now: Instant) -> usize {
         let due = self.buffer.count_due(now);
         if self.awaits_commit() { 0 } else { due }
+    }
+
+    /// Records that the group has evicted this member. Call it before the partitions are revoked.
+    pub(super) fn evicted(&mut self) {
+        if self.all_unconfirmed().next().is_some() {
+            self.evictions = self.evictions.saturating_add(1);
+        }
+    }
+
+    /// Whether evictions keep repeating the same records. The consumer cannot tell that from its
+    /// acks, because it excuses those that a rebalance interrupts.
+    pub(super) fn is_evicted_repeatedly(&self) -> bool {
+        self.evictions >= MAX_EVICTIONS
     }
 
     /// Forgets a partition that the group has revoked, including whether it was paused.

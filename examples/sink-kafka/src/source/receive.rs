@@ -80,7 +80,7 @@ impl Subscription for KafkaSubscription {
     }
 
     fn is_stalled(&self) -> bool {
-        self.0.stall().is_some()
+        self.0.stall().is_some() || self.0.context.offsets().is_evicted_repeatedly()
     }
 
     fn limit_unsettled(&self, limit: NonZeroUsize) -> bool {

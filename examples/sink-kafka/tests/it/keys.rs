@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use dispatch_api::consume::{Consumer, Received};
+use dispatch_api::consume::{Consumer, ConsumerSettings, Received};
+use dispatch_api::routes::RateLimit;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
 use tokio::sync::watch;
@@ -121,6 +122,31 @@ async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
         (report.acked, report.retried, *largest.borrow()),
         (480, 20, 64)
     );
+}
+
+#[tokio::test]
+async fn the_rate_limit_counts_every_record_of_a_call() {
+    let (cluster, table) = (backlog(1, 100), Table::default());
+    let (rows, largest) = (table.clone(), watch::Sender::new(0));
+    let size = largest.clone();
+    let handler = async move |all: Vec<Received>| {
+        size.send_modify(|it| *it = all.len().max(*it));
+        // Records arrive meanwhile, and wait behind their key.
+        sleep(Duration::from_millis(200)).await;
+        all.iter().try_for_each(|it| rows.insert(it))
+    };
+
+    let mut settings = ConsumerSettings::default();
+    settings.rate_limit = RateLimit::new(200.0, 10.try_into().unwrap());
+    let queue = source(&cluster, json!({}));
+    Consumer::new(settings)
+        .many_per_key()
+        .run_batches_until(queue, 64, STEP_TIMEOUT, handler, table.has(100))
+        .await
+        .unwrap();
+
+    assert_eq!(table.rows(), Vec::from_iter(0..100));
+    assert!((2..=10).contains(&*largest.borrow()), "{largest:?}");
 }
 
 #[tokio::test]
@@ -249,4 +275,33 @@ async fn acks_that_a_rebalance_interrupts_raise_no_alarm() {
     let report = consumer.run_until(queue, handler, stop).await.unwrap();
 
     assert!(report.unsettled >= 3, "{report:?}");
+}
+
+#[tokio::test]
+async fn a_member_that_is_evicted_before_every_commit_is_unhealthy_until_one_succeeds() {
+    let cluster = backlog(1, 10);
+    let unknown = RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::OffsetCommit, &[unknown; 10_000]);
+    let properties = json!({"heartbeat.interval.ms": 20, "session.timeout.ms": 4_000});
+    let queue = source(&cluster, json!({"properties": properties}));
+    let (table, consumer) = (Table::default(), Consumer::default());
+    let (rows, mut health) = (table.clone(), consumer.health());
+    let handler = async move |received| rows.insert(&received);
+
+    let stop = async {
+        table.has(1).await;
+        for state in ["ok", "not_consuming"] {
+            let reached = health.wait_for(|it| it.as_str() == state);
+            timeout(STEP_TIMEOUT, reached).await.unwrap().unwrap();
+        }
+
+        cluster
+            .mock
+            .clear_request_errors(RDKafkaApiKey::OffsetCommit);
+        let recovered = health.wait_for(|it| it.as_str() == "ok");
+        timeout(STEP_TIMEOUT, recovered).await.unwrap().unwrap();
+    };
+    consumer.run_until(queue, handler, stop).await.unwrap();
 }
