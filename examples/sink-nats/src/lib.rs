@@ -122,9 +122,9 @@
 //! `ConnectionLost`, although their messages may be stored. On an idle connection, the plugin
 //! notices a silent server after about 30 seconds.
 //!
-//! A receive continues on a slow link while its messages keep arriving. If that takes more than half
-//! the ack wait, some can be delivered twice, and later receives are smaller. After a lost connection,
-//! receives may return single messages for a while.
+//! A receive continues on a slow link while its messages keep arriving. Later receives are then smaller,
+//! but some messages of the first one can be delivered twice. After a lost connection, receives may
+//! return single messages for a while.
 //!
 //! ## Metrics
 //!

@@ -128,7 +128,8 @@ impl Puller {
                 .await;
 
             let count = count.into_inner();
-            let limit = next_link_limit(limit, count, began.elapsed(), self.ack_wait);
+            let allowed = self.ack_wait.min(self.api.settings.timeout);
+            let limit = next_link_limit(limit, count, began.elapsed(), allowed);
             self.link_limit.store(limit, Ordering::Relaxed);
             pulled?;
 
@@ -250,16 +251,16 @@ impl Mode {
     }
 }
 
-/// Returns the limit that follows a pull of `count` messages.
+/// Returns the limit that follows a pull of `count` messages. `allowed` is the shorter of the ack
+/// wait and the timeout.
 ///
-/// The server starts the ack waits of a whole pull at once, and the source can extend only those of
-/// the messages that have arrived. Pulls that take too long would repeat the same messages until
-/// they are dead-lettered.
-fn next_link_limit(limit: usize, count: usize, took: Duration, ack_wait: Duration) -> usize {
-    if count > 0 && took > ack_wait / 2 {
-        let fitting = count as f64 * (ack_wait / 4).div_duration_f64(took);
+/// The server starts the ack waits of a whole pull at once, and the responses that a settlement needs
+/// queue behind its messages. Long pulls would repeat those messages until they are dead-lettered.
+fn next_link_limit(limit: usize, count: usize, took: Duration, allowed: Duration) -> usize {
+    if count > 0 && took > allowed / 2 {
+        let fitting = count as f64 * (allowed / 4).div_duration_f64(took);
         (fitting as usize).max(1)
-    } else if count == limit && took < ack_wait / 8 {
+    } else if count == limit && took < allowed / 8 {
         limit * 2
     } else {
         limit
@@ -282,8 +283,8 @@ mod tests {
             (32, 5, 1, 32),
             (32, 32, 1, 64),
         ] {
-            let (took, ack_wait) = (Duration::from_secs(seconds), Duration::from_secs(40));
-            assert_eq!(next_link_limit(limit, count, took, ack_wait), expected);
+            let (took, allowed) = (Duration::from_secs(seconds), Duration::from_secs(40));
+            assert_eq!(next_link_limit(limit, count, took, allowed), expected);
         }
     }
 

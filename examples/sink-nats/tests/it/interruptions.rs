@@ -75,24 +75,27 @@ async fn a_pull_outlasts_the_timeout_while_its_messages_arrive() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn pulls_shrink_if_the_link_cannot_carry_them_within_the_ack_wait() {
-    let server = server_with(60).await;
-    let slow = relay(&server, |frame| match is_delivery(frame) {
-        true => Action::Delay(Duration::from_millis(100)),
-        false => Action::Forward,
-    });
-    let servers = Some(vec![slow.await]);
-    let opening = open(&server, |options| {
-        options.servers = servers;
-        options.ack_wait_ms = Some(4_000);
-    });
-    let subscription = opening.await.unwrap();
+async fn pulls_shrink_if_the_link_cannot_carry_them_within_the_ack_wait_or_the_timeout() {
+    for (ack_wait_ms, timeout_ms) in [(4_000, 60_000), (60_000, 4_000)] {
+        let server = server_with(60).await;
+        let slow = relay(&server, |frame| match is_delivery(frame) {
+            true => Action::Delay(Duration::from_millis(100)),
+            false => Action::Forward,
+        });
+        let servers = Some(vec![slow.await]);
+        let opening = open(&server, |options| {
+            options.servers = servers;
+            options.ack_wait_ms = Some(ack_wait_ms);
+            options.timeout_ms = Some(timeout_ms);
+        });
+        let subscription = opening.await.unwrap();
 
-    let first = subscription.receive(at_most(30)).await.unwrap();
-    let second = subscription.receive(at_most(30)).await.unwrap();
+        let first = subscription.receive(at_most(30)).await.unwrap();
+        let second = subscription.receive(at_most(30)).await.unwrap();
 
-    assert_eq!(first.len(), 30);
-    assert!((1..=10).contains(&second.len()), "{}", second.len());
+        assert_eq!(first.len(), 30);
+        assert!((1..=10).contains(&second.len()), "{}", second.len());
+    }
 }
 
 #[tokio::test]
