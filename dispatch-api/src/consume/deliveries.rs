@@ -36,6 +36,7 @@ use super::tally::Tally;
 use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry, Task};
 use crate::contract::source::Subscription;
 use crate::contract::source::delivery::Delivery;
+use crate::support::channel::take_arrived;
 
 /// The maximum number of deliveries per handler that are handled, wait behind their group or are
 /// being settled. It bounds the memory if a source ignores busy groups or settles slowly.
@@ -290,7 +291,7 @@ impl<H: Handler> Deliveries<H> {
     /// Applies the pending events and timers, and starts handlers. Returns the latest time at which
     /// this method must be called again.
     pub(super) fn advance(&mut self, now: Instant) -> Option<Instant> {
-        while let Ok(event) = self.events.try_recv() {
+        while let Some(event) = take_arrived(&mut self.events) {
             self.apply(event, now);
         }
         self.settle_lost();

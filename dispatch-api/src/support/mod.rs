@@ -1,6 +1,7 @@
 //! Building blocks that know nothing about messages.
 
 pub(crate) mod adaptive;
+pub(crate) mod channel;
 pub(crate) mod encoding;
 pub(crate) mod rate_limit;
 pub(crate) mod rate_limited_log;

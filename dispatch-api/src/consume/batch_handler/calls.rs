@@ -19,6 +19,7 @@ use crate::consume::overruns::Overruns;
 use crate::contract::error::ErrorChain;
 use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::Received;
+use crate::support::channel::take_arrived;
 use crate::support::rate_limited_log::RateLimitedLog;
 use crate::support::stop::Stop;
 
@@ -78,9 +79,9 @@ where
         batch.add(oldest, &mut entries);
         while entries.len() < self.max {
             // Unlike `recv`, this does not use up the task's budget while messages are waiting.
-            let next = match arrivals.try_recv() {
-                Ok(next) => next,
-                Err(_) => tokio::select! {
+            let next = match take_arrived(arrivals) {
+                Some(next) => next,
+                None => tokio::select! {
                     biased;
                     Some(next) = arrivals.recv() => next,
                     () = self.stop.requested() => break,
