@@ -120,7 +120,7 @@ impl Shared {
             match result {
                 // The group is rebalancing.
                 Err(Code::RebalanceInProgress | Code::IllegalGeneration) => {
-                    sleep(REBALANCE_BACKOFF).await
+                    sleep(REBALANCE_BACKOFF).await;
                 }
                 result => return result.map_err(|code| self.not_committed(code)),
             }

@@ -49,7 +49,7 @@ async fn send_all(world: &Arc<World>, senders: u32, program: Program) {
         let messages = (0..world.row.messages).filter(is_own).collect();
         match program {
             Program::Library => {
-                library::send(world, library::queue(world).sender(), messages).await
+                library::send(world, library::queue(world).sender(), messages).await;
             }
             Program::Routed => library::send(world, library::routed(world), messages).await,
             Program::Plain => plain::send(world, senders, messages).await,
