@@ -7,7 +7,7 @@
 # FEATURES adds cargo features, such as "kafka". PROGRAMS names a directory with prebuilt `dispatcher`
 # and `worker` binaries, and skips the build.
 #
-# docs/quickstart.md shows how to install the archive. Outside a git repository, set DISPATCHER_COMMIT
+# docs/deployment.md shows how to install the archive. Outside a git repository, set DISPATCHER_COMMIT
 # to the commit that `dispatcher --version` should print.
 #
 # Needs Python 3, bash 4, GNU coreutils and GNU tar. On macOS, run the following first, and install the

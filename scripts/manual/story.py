@@ -160,10 +160,7 @@ class Story:
 def follow(shell: str) -> None:
     require(programs_have_stopped(), "the default ports to be free")
     pages = quickstart, tenants, receiving, maintenance = (
-        Page(
-            "quickstart.md",
-            skip=("Install", "Develop a handler locally", "Installation options"),
-        ),
+        Page("quickstart.md", skip=("Build", "Develop a handler locally")),
         Page("tenants.md"),
         Page("receiving.md"),
         Page("maintenance.md"),
