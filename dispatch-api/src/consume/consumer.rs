@@ -69,7 +69,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   be redelivered, the other received deliveries of its group are released unhandled. If the
 ///   broker [does not lock groups](Subscription::locks_groups), so are those that a receive in
 ///   progress returns. A retry that is stored [as a copy](Subscription::retries_as_copies) releases
-///   nothing.
+///   nothing if [acknowledgements overlap](Subscription::overlaps_acks).
 /// - If a handler panics or times out, its message is redelivered after a
 ///   [backoff](ConsumerSettings::retry_later) that grows with the delivery count.
 /// - A failed receive is retried after a backoff that doubles up to

@@ -635,8 +635,11 @@ impl<H: Handler> Deliveries<H> {
             }
         };
 
-        // A copy goes behind the waiting deliveries, so they need not be released.
-        let is_copied = self.broker.retries_as_copies && done.disposition == Disposition::Handled;
+        // A copy goes behind the waiting deliveries, so they need not be released. A source that
+        // does not overlap acks may rely on the release, to retry a message in place.
+        let is_copied = self.broker.retries_as_copies
+            && self.broker.overlaps_acks
+            && done.disposition == Disposition::Handled;
         if !done.is_settled || done.settlement.brings_it_back() && !is_copied {
             let receives = self.started_receives;
             let behind = self.groups.restart(&name, &done.received, receives);

@@ -128,7 +128,8 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// Default: false.
     ///
     /// Return `true` only if a failed acknowledgement never repeats a message without the later ones
-    /// of its group, as with Kafka's offsets.
+    /// of its group, as with Kafka's offsets. If [retries are copies](Self::retries_as_copies), a
+    /// group then also continues after a retry without releasing its waiting deliveries.
     fn overlaps_acks(&self) -> bool {
         false
     }
