@@ -11,7 +11,8 @@ use dispatch_api::Outgoing;
 use dispatch_api::consume::{Consumer, ConsumerHealth, ConsumerSettings, Received, SourceExt as _};
 use futures_util::future::BoxFuture;
 use sink_testkit::doubles::MemoryQueue;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::support::SECOND;
 use crate::test_size::sized;
@@ -226,8 +227,10 @@ async fn an_outage_causes_no_dead_letter_however_long_its_calls_take_to_fail() {
         for fails_after in [Duration::ZERO, 3 * SECOND, 3_600 * SECOND] {
             let queue = filled(MemoryQueue::new(), rows).await;
             let ends_at = Instant::now() + outage * SECOND;
-            let insert = async move |_: Vec<Received>| {
+            let (counter, mut stored) = watch::channel(0);
+            let insert = async move |all: Vec<Received>| {
                 if Instant::now() >= ends_at {
+                    counter.send_modify(|it| *it += all.len());
                     return Ok(());
                 }
                 sleep(fails_after).await;
@@ -240,7 +243,9 @@ async fn an_outage_causes_no_dead_letter_however_long_its_calls_take_to_fail() {
                 max,
                 SECOND,
                 insert,
-                sleep(1_800 * SECOND),
+                timeout(1_800 * SECOND, async {
+                    stored.wait_for(|it| *it >= rows as usize).await.map(drop)
+                }),
             );
             let report = running.await.unwrap();
 

@@ -43,7 +43,9 @@ async fn no_receive_fails_for_a_lost_broker_or_for_an_outage_that_has_ended() {
         cluster.mock.broker_up(lost).unwrap();
         put(&cluster, &[(b"k", b"second")], &[]);
 
-        assert_eq!(next(&*subscription).await.received().body(), "second");
+        // A dropped delivery would return after a second.
+        let second = next(&*subscription).await;
+        assert_eq!(second.received().body(), "second");
         assert_nothing_arrives(&*subscription).await;
     }
 }

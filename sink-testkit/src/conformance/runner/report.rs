@@ -304,6 +304,7 @@ mod tests {
         let report = report_with(|profile| {
             profile.clock = Clock::Real;
             profile.capabilities.insert(Capability::Proxy);
+            profile.capabilities.insert(Capability::SourceProxy);
         });
         assert_eq!(report.lines().count(), 1, "{report}");
     }
