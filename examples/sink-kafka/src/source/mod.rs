@@ -32,6 +32,7 @@ use rdkafka::error::KafkaError;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use self::client::{Context, Member};
 use self::commits::Waiter;
@@ -106,6 +107,7 @@ struct Shared {
     /// Held while the consumer is polled. It stores an error that no receive has returned yet,
     /// because librdkafka reports some errors only once.
     polling: tokio::sync::Mutex<Option<KafkaError>>,
+    opened_at: Instant,
     /// How long a receive waits. Just after joining the group it always waits for the configured
     /// time, because the first fetch can be slow.
     wait: Mutex<Duration>,
@@ -244,6 +246,7 @@ impl Source for KafkaSource {
             left: member.left(),
             member: Mutex::new(Some(member)),
             polling: tokio::sync::Mutex::default(),
+            opened_at: Instant::now(),
             wait: Mutex::new(self.settings.wait),
             is_batch_run: AtomicBool::new(false),
             full_buffer_log: RateLimitedLog::new(),

@@ -34,6 +34,9 @@ const IDLE_POLL_TIMEOUT: Duration = Duration::from_millis(10);
 /// briefly, and must not cause an empty result while records are available.
 const MIN_LOCK_WAIT: Duration = Duration::from_millis(100);
 
+/// A close waits for the group's first assignment until this long after the open.
+const MAX_JOIN_WAIT: Duration = Duration::from_secs(2);
+
 /// The deadlines of a receive that is waiting for its first record.
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
@@ -154,6 +157,17 @@ impl Shared {
         let mut offsets = self.context.offsets();
         let place = offsets.take(message.partition(), message.offset());
         place.is_some_and(|place| offsets.buffer.push(place, record))
+    }
+
+    /// Lets a new member finish joining. If librdkafka is closed while it joins, it may not leave
+    /// the group, whose other members then wait for its whole session timeout.
+    pub(super) async fn finish_joining(self: Arc<Self>) {
+        // The caller of `open` may have had a paused clock.
+        let deadline = self.opened_at.min(Instant::now()) + MAX_JOIN_WAIT;
+        while !self.context.offsets().has_joined && Instant::now() < deadline {
+            self.idle_poll().await;
+            sleep(IDLE_POLL_TIMEOUT).await;
+        }
     }
 
     /// Polls the client while no receive runs, so that it takes part in rebalances. One record is

@@ -108,6 +108,8 @@ impl Subscription for KafkaSubscription {
             return;
         }
         shared.context.wakeup.notify_one();
+        let joining = Arc::clone(shared).finish_joining();
+        let _ = shared.runtime.spawn(joining).await;
 
         let time_limit = shared.settings.client.timeout;
         let committed = Arc::clone(&shared.committing).lock_owned();
