@@ -76,7 +76,7 @@ impl Trial {
         match trial.other_tenant_wait {
             Some(wait) => eprintln!("the other tenant's record waited for {wait:.0?}"),
             None if workload.has_other_tenant => {
-                eprintln!("the other tenant's record was not handled")
+                eprintln!("the other tenant's record was not handled");
             }
             None => {}
         }
