@@ -166,11 +166,11 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
     ] {
         let is_hasty = std::ptr::eq(sink, &hasty);
         sink.in_each_context(async |sink| {
-            // Connect first, because a timeout while connecting has the outcome `NotStored`, not
-            // `Unknown`.
-            sink.connect().await?;
             let began = Instant::now();
             let error = loop {
+                // A timeout while connecting has the outcome `NotStored`, not `Unknown`. This round
+                // trip also lets a request of the previous round arrive, which would take the fault.
+                sink.connect().await?;
                 let played = context.faults()?.played();
                 patient.inject(Fault::Silence)?;
                 let ctx = match is_hasty {
