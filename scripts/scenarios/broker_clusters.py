@@ -17,7 +17,7 @@ from itertools import cycle, pairwise
 
 from .harness.checks import ScenarioError, poll, require, wait_until
 from .harness.clusters import DEAD_LETTERS, NODES, Cluster, KafkaCluster, NatsCluster
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Hook, Ledger, random_id
 from .harness.node import Node, configuration
 from .harness.options import add_sinks, add_size, add_store, executable
 from .harness.report import Table
@@ -153,11 +153,16 @@ def measure(pipeline: Pipeline, since: float) -> list[object]:
     ]
 
 
+def new_hook(tenant: str) -> Hook:
+    """Each hook has its own body, so that the ledger notices swapped bodies."""
+    return Hook(tenant, body=f'"{random_id()}"'.encode())
+
+
 async def run_faults(broker: str, args: Namespace, table: Table) -> None:
     async with testbed(args.dispatcher) as bed:
         pipeline = await start_pipeline(bed, broker, args)
         sender, tenants = HttpSender(bed, pipeline.dispatcher), cycle(TENANTS)
-        async with traffic([sender], lambda _: Hook(next(tenants)), args.rate):
+        async with traffic([sender], lambda _: new_hook(next(tenants)), args.rate):
             await pipeline.check_recovery()
             for name, inject in FAULTS.items():
                 started_at = time.monotonic()
