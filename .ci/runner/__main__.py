@@ -18,7 +18,7 @@ from .results import Status
 
 def parse_arguments(plan: Plan) -> Namespace:
     stages = (
-        f"  {stage.name:<15}{stage.about} ({', '.join(stage.groups)})"
+        f"  {stage.name:<16}{stage.about} ({', '.join(stage.groups)})"
         for stage in plan.stages
     )
     parser = ArgumentParser(

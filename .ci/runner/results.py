@@ -76,7 +76,7 @@ def summary(results: Results, status: Status, seconds: float) -> str:
         sum(it.passed_tests for it in results.values()),
         dict(sum((Counter(it.skips) for it in results.values()), Counter[str]())),
     )
-    row = "{:<15}{:<16}{:>10}{:>8}{:>8}{:>8}{:>8}".format
+    row = "{:<16}{:<16}{:>10}{:>8}{:>8}{:>8}{:>8}".format
     lines = [row("stage", "result", "elapsed s", "CPU s", "units", "tests", "skips")]
     for name, it in (results | {"total": total}).items():
         numbers = [it.seconds, it.cpu_seconds, it.compiled_units, it.passed_tests]
