@@ -149,6 +149,8 @@
 //! - The sink's diagnosis inspects at most 32 of the streams that match its subject.
 //! - On NATS 2.9, a server restart can look like a deleted consumer. Messages that are being handled
 //!   then fail to settle with `ConsumerNotFound`, and run again.
+//! - If a redelivery becomes due just as a receive times out, NATS 2.9 can count that attempt without
+//!   sending the message, and deliver the newest message twice.
 //! - The sink's health check shows that a stream exists, but not that it can store messages.
 //! - If the sink may not publish to `$JS.API.STREAM.NAMES`, it reports a missing stream as
 //!   `NoResponders`, and its health check reports `not verified`.

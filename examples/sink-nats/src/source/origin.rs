@@ -9,6 +9,8 @@ pub(super) struct Origin {
     pub(super) sequence: u64,
     /// The time at which the stream stored the message, in nanoseconds since the Unix epoch.
     pub(super) stored_at: u64,
+    /// The number of messages that the consumer had not yet delivered.
+    pub(super) pending: u64,
 }
 
 impl Origin {
@@ -26,6 +28,7 @@ impl Origin {
             delivered: numbers.next()??,
             sequence: numbers.next()??,
             stored_at: numbers.nth(1)??,
+            pending: numbers.next()??,
         })
     }
 }
@@ -40,15 +43,16 @@ mod tests {
             delivered: 2,
             sequence: 7,
             stored_at: 1_767_225_600_000_000_000,
+            pending: 4,
         };
         for (reply, expected) in [
-            ("HOOKS.worker.2.7.9.1767225600000000000.0", Some(expected)),
+            ("HOOKS.worker.2.7.9.1767225600000000000.4", Some(expected)),
             (
-                "hub.Ab12.HOOKS.worker.2.7.9.1767225600000000000.0",
+                "hub.Ab12.HOOKS.worker.2.7.9.1767225600000000000.4",
                 Some(expected),
             ),
             (
-                "hub.Ab12.HOOKS.worker.2.7.9.1767225600000000000.0.token",
+                "hub.Ab12.HOOKS.worker.2.7.9.1767225600000000000.4.token",
                 Some(expected),
             ),
             ("HOOKS.worker.2.7", None),

@@ -17,9 +17,14 @@ use crate::connection::{Connection, Failure};
 use crate::errors;
 use crate::outgoing::Outgoing;
 
-/// The expiry of a pull for several messages. At `max_ack_pending`, the server keeps a partly
-/// filled pull open until it expires, which delays the messages that it already has.
+/// The expiry of a pull for several messages of a backlog. At `max_ack_pending`, the server keeps a
+/// partly filled pull open until it expires, which delays the messages that it already has.
 const BATCH_EXPIRY: Duration = Duration::from_millis(50);
+
+/// The expiry of a pull for several messages without a backlog. Such pulls should rarely expire: if
+/// a redelivery is due at that moment, NATS 2.9 counts its attempt without sending it, and repeats
+/// the newest message. Retry delays are often whole seconds, so this expiry is not.
+const QUIET_EXPIRY: Duration = Duration::from_millis(750);
 
 /// The delay before each lookup that follows the expiry of a pull, unless the timeout is short. In
 /// a cluster, a lookup can overtake messages that wait for replication.
@@ -52,6 +57,8 @@ pub(super) struct Puller {
     mode: Mutex<Mode>,
     /// The most messages of a pull. Only a slow link lowers it.
     link_limit: AtomicUsize,
+    /// Whether the consumer had more new messages when it sent the last one.
+    has_backlog: AtomicBool,
 }
 
 impl Puller {
@@ -63,7 +70,13 @@ impl Puller {
             replays: durable.replays,
             mode: Mutex::new(Mode::Batches),
             link_limit: AtomicUsize::new(usize::MAX),
+            has_backlog: AtomicBool::new(true),
         }
+    }
+
+    /// Records the number of new messages that followed the last message of a pull.
+    pub(super) fn record_pending(&self, pending: u64) {
+        self.has_backlog.store(pending > 0, Ordering::Relaxed);
     }
 
     /// Pulls up to `max` available messages, or else waits up to `wait` for one. Passes each to
@@ -116,7 +129,14 @@ impl Puller {
             .mode()
             .allows_batch(&connection.server_id, self.ack_wait);
         if allows_batch && max > 1 {
-            let (began, expiry) = (Instant::now(), wait.min(BATCH_EXPIRY));
+            let allowed = self.ack_wait.min(self.api.settings.timeout);
+            let expiry = wait.min(match self.has_backlog.load(Ordering::Relaxed) {
+                true => BATCH_EXPIRY,
+                // The wait for a first message must not look like a slow link.
+                false => QUIET_EXPIRY.min(allowed / 4),
+            });
+
+            let began = Instant::now();
             let limit = self.link_limit.load(Ordering::Relaxed);
             let count = AtomicUsize::new(0);
             let counting = |message| {
@@ -128,7 +148,6 @@ impl Puller {
                 .await;
 
             let count = count.into_inner();
-            let allowed = self.ack_wait.min(self.api.settings.timeout);
             let limit = next_link_limit(limit, count, began.elapsed(), allowed);
             self.link_limit.store(limit, Ordering::Relaxed);
             pulled?;

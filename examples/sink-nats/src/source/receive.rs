@@ -113,6 +113,9 @@ impl Shared {
         let began = Instant::now();
         let mut pulled = self.puller.pull(max, wait, &on_message).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
+        if let Some(last) = arrived.last() {
+            self.puller.record_pending(last.origin.pending);
+        }
 
         if pulled.is_ok() && arrived.is_empty() {
             let is_replaying = self.is_batch_run.load(Ordering::Relaxed)

@@ -15,6 +15,7 @@ use dispatch_api::consume::{
     SourceError, SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
+use futures_util::StreamExt as _;
 use sink_nats::{NatsSource, SourceOptions};
 use tokio::time::Instant;
 
@@ -126,6 +127,35 @@ async fn a_receive_returns_early_at_max_ack_pending() {
     }
     next(&subscription).await.ack().await.unwrap();
     assert_eq!(pending_counts(&server).await, (0, 0));
+}
+
+/// On NATS 2.9, every pull that expires can cost a redelivery its attempt.
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_short_receive_without_a_backlog_lets_only_one_pull_expire() {
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    publish(&server, "a").await;
+    let quiet = open(&server, |options| options.ack_wait_ms = Some(30_000));
+    let subscription = quiet.await.unwrap();
+    next(&subscription).await.ack().await.unwrap();
+
+    let observer = async_nats::connect(server.address()).await.unwrap();
+    let pulls = observer.subscribe("$JS.API.CONSUMER.MSG.NEXT.>");
+    let mut pulls = pulls.await.unwrap();
+    let mut pulls_so_far = async || {
+        let marker = observer.publish("$JS.API.CONSUMER.MSG.NEXT.marker", "".into());
+        marker.await.unwrap();
+        let mut count = 0;
+        while !soon(pulls.next()).await.unwrap().payload.is_empty() {
+            count += 1;
+        }
+        count
+    };
+
+    assert_eq!(pulls_so_far().await, 0);
+    assert!(subscription.receive(at_most(10)).await.unwrap().is_empty());
+    assert_eq!(pulls_so_far().await, 1);
 }
 
 #[tokio::test]
