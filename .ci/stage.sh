@@ -7,6 +7,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/lib/ci.sh
 
+# With huge pages, the allocator of rustc saves about 8% of a large crate's CPU time.
+export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
+
 # The scripts use these programs instead of building their own.
 export PROGRAMS TEST_PROGRAMS
 PROGRAMS=$(target_dir)/programs/debug
