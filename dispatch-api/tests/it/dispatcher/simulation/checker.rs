@@ -480,6 +480,9 @@ impl Checker<'_> {
 
     /// Checks that a backlog drains at 80% or more of requests in flight × batch size ÷ latency, in
     /// simulated time.
+    ///
+    /// Tenants that are all slow get only three quarters of the slots. With four slots, they meet
+    /// this bound only if the drawn latencies are short enough. Seed 1000278020 misses it.
     fn throughput(&self) -> CheckResult {
         let Scenario {
             kind,
