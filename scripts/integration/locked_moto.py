@@ -1,6 +1,7 @@
-"""Runs moto's server without two races in its SQS queues.
+"""Runs moto's server without three races in its SQS queues.
 
 moto rebuilds the list of messages without its lock, so concurrent requests can undo a deletion.
+It receives without that lock too, so concurrent requests can return the same message.
 It also counts visible and hidden messages at different times, and misses those that reappear between.
 """
 
@@ -8,15 +9,29 @@ from typing import Any
 from unittest.mock import patch
 
 from moto.server import main
-from moto.sqs.models import Queue, SQSBackend
+from moto.sqs.models import Message, Queue, SQSBackend
 
 delete_message = Queue.delete_message
+receive_message = SQSBackend.receive_message
 get_queue_attributes = SQSBackend.get_queue_attributes
 
 
 def delete_under_lock(queue: Queue, receipt_handle: str) -> None:
     with queue._messages_lock:
         delete_message(queue, receipt_handle)
+
+
+def receive_under_lock(
+    backend: SQSBackend, queue_name: str, *args: Any, **kwargs: Any
+) -> list[Message]:
+    with backend.get_queue(queue_name)._messages_lock:
+        return receive_message(backend, queue_name, *args, **kwargs)
+
+
+def wait_without_lock(queue: Queue, timeout: int) -> None:
+    """Always releases the lock. moto does not wait at all if a blocked FIFO group has messages."""
+    with queue._messages_lock:
+        queue._messages_lock.wait(0.01 if queue.messages else timeout)
 
 
 def get_stable_attributes(
@@ -33,6 +48,8 @@ def get_stable_attributes(
 if __name__ == "__main__":
     with (
         patch.object(Queue, "delete_message", delete_under_lock),
+        patch.object(Queue, "wait_for_messages", wait_without_lock),
+        patch.object(SQSBackend, "receive_message", receive_under_lock),
         patch.object(SQSBackend, "get_queue_attributes", get_stable_attributes),
     ):
         main()
