@@ -1,8 +1,8 @@
 //! A deterministic simulation of one to five nodes that share a store.
 //!
 //! The nodes run the real router, claim planner and dispatcher on a paused clock. Only the database and
-//! the destinations are fake. A seed draws a `scenario`, `world` runs it and records a `history`, and
-//! `checker` compares that with the rules of routing.
+//! the destinations are fake. `generator` draws a `scenario` from a seed, `world` runs it and records a
+//! `history`, and `checker` compares that with the rules of routing.
 //!
 //! `SIMULATION_SEEDS` selects the seeds: `0..50000`, or `17` to print the trace of one.
 //! `SIMULATION_SECONDS` runs seeds for that long, from the first selected one.
@@ -24,6 +24,7 @@ mod connection;
 mod database;
 mod destination;
 mod fixed;
+mod generator;
 mod history;
 mod model;
 mod node;
