@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::broker::Broker;
+use super::broker::{Broker, Order};
 use crate::contract::source::delivery::Received;
 
 /// The number of consecutive messages that must fail their first delivery to open the breaker.
@@ -234,7 +234,8 @@ impl Breaker {
                 // A consumer that starts during an outage may get only redeliveries, and so does
                 // one that has released the rest of a failed batch. Any message that has not failed
                 // here yet then counts as a first delivery.
-                let may_be_unhandled = !self.has_succeeded || broker.batches_groups;
+                let may_be_unhandled =
+                    !self.has_succeeded || broker.order == Order::LockedInBatches;
                 let is_new = may_be_unhandled && !first.has_failed(&message);
                 first.take_released(&message) || is_new
             };

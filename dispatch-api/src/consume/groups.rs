@@ -68,7 +68,7 @@ pub(super) enum Admitted {
 impl Groups {
     pub(super) fn new(broker: Broker) -> Self {
         Self {
-            are_locked: broker.locks_groups,
+            are_locked: broker.order.is_locked(),
             is_rewound: !broker.retries_as_copies,
             busy: HashMap::new(),
             returning: HashMap::new(),

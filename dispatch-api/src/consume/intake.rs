@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::broker::Broker;
+use super::broker::Order;
 use crate::contract::source::Subscription;
 
 /// The maximum number of open receives.
@@ -57,17 +57,16 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(subscription: &dyn Subscription, concurrency: NonZeroUsize) -> Self {
-        let is_ordered = subscription.is_ordered();
+        let order = Order::of(subscription);
         let single = subscription.receives_singly().then_some(NonZeroUsize::MIN);
         // If the broker does not lock groups, only the order of the responses keeps a group in
         // order. An ordered subscription then cannot have concurrent receives.
-        let is_concurrent = !is_ordered || subscription.locks_groups();
-        let max = subscription.max_receive().filter(|_| is_concurrent);
+        let max = subscription.max_receive().filter(|_| !order.is_log());
 
         Self {
             full: max.or(single).map(|max| max.min(concurrency)),
-            is_ordered,
-            batch: max.filter(|_| Broker::of(subscription).batches_groups),
+            is_ordered: order != Order::Unordered,
+            batch: max.filter(|_| order == Order::LockedInBatches),
             window: 1,
             open: 0,
             reserved: 0,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::breaker::{Identity, Ticket, Verdict};
-use super::broker::Broker;
+use super::broker::{Broker, Order};
 use super::handler::{Handler, Observer};
 use super::log::log_drop;
 use super::overruns::Overruns;
@@ -245,7 +245,8 @@ impl<H: Handler> Task<H> {
             return;
         }
 
-        let is_acking = broker.overlaps_acks && settlement == Some(Settlement::Ack);
+        let is_acking =
+            broker.order == Order::OverlappingLog && settlement == Some(Settlement::Ack);
         let group = match self.group.take_if(|_| is_acking) {
             Some(Group::Handling(name)) => Some(Group::Acking(name)),
             _ => self.group.clone(),
@@ -281,8 +282,8 @@ impl<H: Handler> Task<H> {
         let disposition = settlement.map_or(Disposition::Abandoned, |_| Disposition::Handled);
         let settlement = settlement.unwrap_or(Settlement::Retry);
         // Outside a batch, a deferred ack would delay the later messages of its group.
-        self.settle(disposition, settlement, is_batched || !broker.is_ordered)
-            .await;
+        let defers_ack = is_batched || broker.order == Order::Unordered;
+        self.settle(disposition, settlement, defers_ack).await;
     }
 
     /// Acknowledges a delivery that was handled together with an earlier one of its group.
