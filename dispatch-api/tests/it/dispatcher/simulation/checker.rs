@@ -478,17 +478,36 @@ impl Checker<'_> {
         Ok(())
     }
 
+    /// Returns the number of requests that the tenants of a backlog may have in flight together.
+    ///
+    /// Tenants that share a sink are slow if their requests take over a quarter of its timeout. They
+    /// then leave a quarter of its slots to fast tenants. A sink that batches has no such reserve.
+    fn promised_slots(&self) -> usize {
+        let Scenario {
+            kind,
+            tenants,
+            concurrency,
+            latency,
+            ..
+        } = *self.scenario;
+        if self.scenario.is_template {
+            return concurrency * tenants;
+        }
+
+        let are_slow = tenants > 1 && latency > self.scenario.timeout() / 4;
+        match are_slow && !kind.batches() {
+            true => concurrency - concurrency / 4,
+            false => concurrency,
+        }
+    }
+
     /// Checks that a backlog drains at 80% or more of requests in flight × batch size ÷ latency, in
     /// simulated time.
-    ///
-    /// Tenants that are all slow get only three quarters of the slots. With four slots, they meet
-    /// this bound only if the drawn latencies are short enough. Seed 1000278020 misses it.
     fn throughput(&self) -> CheckResult {
         let Scenario {
             kind,
             tenants,
             keys,
-            concurrency,
             latency,
             linger,
             ..
@@ -496,12 +515,8 @@ impl Checker<'_> {
         if !self.scenario.is_drain {
             return Ok(());
         }
-        let mut slots = concurrency
-            * if self.scenario.is_template {
-                tenants
-            } else {
-                1
-            };
+
+        let mut slots = self.promised_slots();
         if matches!(kind, Kind::Serial | Kind::Fifo) {
             slots = slots.min(tenants * keys);
         }

@@ -18,8 +18,9 @@ mod trace;
 mod world;
 
 use std::ops::Range;
+use std::time::Duration;
 
-use self::scenario::Scenario;
+use self::scenario::{Action, Scenario};
 use self::trace::Trace;
 use crate::support::{self, block_on_paused, in_parallel};
 use crate::test_size::sized;
@@ -53,6 +54,52 @@ fn every_seed_holds_the_invariants() {
     });
     let failed = verdicts.iter().filter(|passed| !**passed).count();
     assert_eq!(failed, 0, "seeds that violate an invariant");
+}
+
+/// A backlog of tenants that are all slow, at a sink with four slots.
+const SLOW_TENANTS_SEED: u64 = 1_000_278_020;
+
+#[test]
+fn slow_tenants_may_leave_the_reserve_unused_but_no_other_slot() {
+    let scenario = Scenario::draw(SLOW_TENANTS_SEED);
+    let with_fewer_slots = Scenario {
+        concurrency: scenario.concurrency - 1,
+        ..scenario.clone()
+    };
+
+    assert_eq!(violated(&scenario, &simulate(&scenario)), [""; 0]);
+    assert_eq!(
+        violated(&scenario, &simulate(&with_fewer_slots)),
+        ["throughput"]
+    );
+}
+
+#[test]
+fn the_checker_catches_a_scheduler_that_starves_a_slow_tenant() {
+    // A scheduler that ignores a tenant for a while sends the same requests as one that receives
+    // the tenant's hooks later.
+    let scenario = Scenario::draw(SLOW_TENANTS_SEED);
+    let mut starving = scenario.clone();
+    let last = starving.steps.last_mut().unwrap();
+    assert!(matches!(last.action, Action::Accept { .. }));
+    last.at = scenario.latency * 30;
+    let mut trace = simulate(&starving);
+    for hook in &mut trace.hooks {
+        hook.accepted = Duration::ZERO;
+    }
+
+    assert_eq!(
+        violated(&scenario, &trace),
+        ["containment, recovery or progress"]
+    );
+}
+
+/// Returns the names of the invariants that a trace violates.
+fn violated(scenario: &Scenario, trace: &Trace) -> Vec<String> {
+    let violations = checker::check(scenario, trace).into_iter();
+    violations
+        .map(|text| text.split_once(':').unwrap().0.to_owned())
+        .collect()
 }
 
 #[test]

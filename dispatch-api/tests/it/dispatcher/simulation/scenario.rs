@@ -266,6 +266,11 @@ impl Scenario {
     pub(super) fn max_latency(&self) -> Duration {
         self.slow_tenant.map_or(self.latency, |_| SLOW_LATENCY)
     }
+
+    /// Returns the timeout of the sinks.
+    pub(super) fn timeout(&self) -> Duration {
+        self.max_latency() + Duration::from_secs(1)
+    }
 }
 
 fn one_in(rng: &mut Rng, odds: u32) -> bool {

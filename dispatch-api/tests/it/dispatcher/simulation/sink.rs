@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::scenario::{FaultKind, Kind, Scenario};
 use super::trace::{Destination, Entry, Hook, Recorder, Request, Response};
-use crate::support::{SECOND, access_denied, busy, stored};
+use crate::support::{access_denied, busy, stored};
 
 /// A poison hook fails until this attempt, which is rejected permanently.
 const POISON_ATTEMPTS: u32 = 11;
@@ -181,7 +181,7 @@ impl Sink for SimulatedSink {
         Guarantees::new(true)
             .with_ordering(ordering)
             .with_batches(self.kind.batches())
-            .with_timeout(self.connection.recorder.scenario.max_latency() + SECOND)
+            .with_timeout(self.connection.recorder.scenario.timeout())
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
