@@ -1,12 +1,14 @@
 //! Chooses whether the next claim reads the oldest or the newest hooks of an unordered lane.
 //!
-//! Seen from the front of a backlog, a run of hooks that always fail looks like an outage. While
-//! the oldest hooks keep failing, claims therefore alternate between both ends of the backlog.
+//! Seen from the front of a backlog, a run of hooks that always fail looks like an outage, and a run
+//! that is always throttled like a rate limit. While the oldest hooks keep failing in either way,
+//! claims therefore alternate between both ends of the backlog.
 //!
 //! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
-//! hang. Three kinds of delivery must still wait until the failing hooks before them have been
-//! tried: one at a sink that keeps order, one with newer failing hooks behind it, and a retry. The
-//! failing hooks are tried at 32 per minute or more, or at one per timeout if they hang.
+//! hang, or plus the delays that their throttles request. Three kinds of delivery must still wait
+//! until the failing hooks before them have been tried: one at a sink that keeps order, one with
+//! newer failing hooks behind it, and a retry. The failing hooks are tried at 32 per minute or more,
+//! or at one per timeout if they hang.
 
 use std::time::Duration;
 

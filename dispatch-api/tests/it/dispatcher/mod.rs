@@ -13,6 +13,7 @@ mod settling;
 mod simulation;
 mod stopping;
 mod swapping;
+mod throttling;
 
 use std::time::Duration;
 
