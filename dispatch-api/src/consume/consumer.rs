@@ -129,7 +129,9 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// the consumer releases the deliveries instead. Deliveries that are waiting behind another of
 /// their group are released too. If the broker locks groups, that happens only once the receives
 /// have ended, and the groups are handled until then, so that a restart does not pause them. A group
-/// is released sooner if less than a second plus twice its last handler's time remains.
+/// is released sooner if less than a second plus twice its last handler's time remains. A
+/// [last attempt](super::Received::is_last_attempt) that a release would dead-letter is handled
+/// instead, which can prolong the shutdown until its deadline.
 ///
 /// At the deadline, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have

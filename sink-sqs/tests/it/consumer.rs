@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, receive, receive_one};
+use crate::test_size::sized;
 use crate::wait::{HANG_TIMEOUT, until};
 
 const RECEIVE: Operation = Operation::ReceiveMessage;
@@ -172,6 +173,46 @@ async fn a_stop_with_a_short_deadline_costs_a_message_one_attempt() {
         assert_eq!(running.await.unwrap().received, 1);
         assert_eq!(queue.only().receive_count, 1);
         assert!(matches!(queue.changes()[..], [10..=21]), "beyond the poll");
+    }
+}
+
+#[tokio::test]
+async fn a_graceful_stop_dead_letters_no_unhandled_message_of_a_fifo_group() {
+    count_only_idle_time();
+    for stop_number in 0..sized(2, 20) {
+        let queue = Consuming::fifo().await;
+        for body in ["a", "b", "c"] {
+            queue.send_to_group("group", body).await;
+        }
+        drop(queue.open_with_redrive(1).await);
+        // The open poll returns the group's next message before the delete is confirmed.
+        let delay = Duration::from_millis(5 * stop_number);
+        let slow = Fault::delay_after_storing(delay).always();
+        queue.server.fault(Operation::DeleteMessage, slow);
+
+        let subscription = queue.open_as(|it| it.wait_ms = Some(20_000)).await;
+        let finish = Stop::new();
+        let finishing = finish.clone();
+        let (stop, running) = start(subscription, 8, move |_: Received| {
+            let finishing = finishing.clone();
+            async move {
+                finishing.requested().await;
+                Settlement::Ack
+            }
+        });
+        until("the next polls", async || queue.count(RECEIVE) >= 2).await;
+        stop.by(Instant::now() + 60 * SECOND);
+        finish.by(Instant::now());
+        let first = running.await.unwrap();
+
+        let mut settings = ConsumerSettings::default();
+        settings.until_empty = true;
+        let handler = |_: Received| async { Settlement::Ack };
+        let consumer = Consumer::new(settings);
+        let second = consumer.run(queue.open().await, handler, Stop::new()).await;
+
+        assert_eq!(first.acked + second.acked, 3, "stop {stop_number}");
+        assert!(queue.server.messages("dead.fifo").unwrap().is_empty());
     }
 }
 

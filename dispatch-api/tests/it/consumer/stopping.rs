@@ -106,6 +106,65 @@ async fn a_stop_does_not_continue_a_group_whose_next_handler_the_deadline_would_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stop_handles_the_last_attempts_of_a_locked_group_and_releases_the_rest() {
+    let locked: fn([Step; 1]) -> Scripted = Scripted::ordered;
+
+    // A handler takes two seconds, and the stop begins after one.
+    let mut missed = Vec::new();
+    for (broker, ids, grace_secs, handled, released, stop_secs) in [
+        (locked, "last1 last2 last3", 60, "last1 last2 last3", "", 5),
+        (locked, "a b last1 c", 60, "a b last1", "c", 5),
+        // The deadline leaves less than the usual margin.
+        (locked, "last1 last2", 4, "last1 last2", "", 3),
+        // Nothing else prolongs a stop, and the deadline holds.
+        (locked, "a b c", 60, "a", "b c", 1),
+        (
+            locked,
+            "last1 last2 last3",
+            2,
+            "last1 last2",
+            "last2 last3",
+            2,
+        ),
+        // A last attempt does not overtake a message that is to be retried.
+        (locked, "a-fails last1", 60, "a-fails", "a-fails last1", 1),
+        (
+            Scripted::ordered_batches,
+            "a last1 b",
+            60,
+            "a last1",
+            "b",
+            3,
+        ),
+        // A release costs no attempt here.
+        (Scripted::log, "last1 last2", 60, "last1", "last2", 1),
+    ] {
+        let messages = ids.split(' ').map(|id| (id, A)).collect();
+        let subscription = broker([Step::ReturnsAfter(Duration::ZERO, messages)]);
+        let log = Log::default();
+        let handler = log.handler(2 * SECOND, |it| match it.id().ends_with("fails") {
+            true => Settlement::Retry,
+            false => Settlement::Ack,
+        });
+        let (stop, running) = start(&subscription, settings(1), handler);
+
+        sleep(SECOND).await;
+        let stopped_at = Instant::now();
+        stop.by(stopped_at + grace_secs * SECOND);
+        running.await.unwrap();
+
+        let mut retried = subscription.settled(Settlement::Retry);
+        retried.sort();
+        let (begun, retried) = (log.get().begun.join(" "), retried.join(" "));
+        let outcome = (&*begun, &*retried, stopped_at.elapsed().as_secs());
+        if outcome != (handled, released, stop_secs) {
+            missed.push(format!("{ids}, within {grace_secs} s: {outcome:?}"));
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dropped_consumer_cancels_its_handlers_and_finishes_its_settlements() {
     let subscription =
         Scripted::unordered([Step::Returns(vec![("handled", None), ("running", None)])]);
