@@ -283,6 +283,17 @@ pub(crate) fn not_json() -> SinkError {
     unexpected("the 200 response is not valid SQS JSON")
 }
 
+/// The error for a batch response without entries. `option` is the key that enables the batches.
+pub(crate) fn empty_batch(option: &str) -> SinkError {
+    SinkError::transient(
+        Outcome::Unknown,
+        "BatchEntryMissing",
+        format!(
+            "the batch response lists no entry: if the endpoint is an emulator, set {option} = false"
+        ),
+    )
+}
+
 /// The error code, if SQS rejected the whole request without executing it.
 pub(crate) fn refusal_code(reply: &HttpReply) -> Option<&'static str> {
     if !(400..=499).contains(&reply.status) {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::client::Client;
-use crate::errors::{ErrorDocument, Exchange, ReplyContext, not_json};
+use crate::errors::{ErrorDocument, Exchange, ReplyContext, empty_batch, not_json};
 use crate::telemetry::QueueTelemetry;
 use crate::wire::{
     BatchResponse, CHANGE_VISIBILITY, CHANGE_VISIBILITY_BATCH, DELETE_MESSAGE,
@@ -119,15 +119,14 @@ impl SqsApi {
         &self,
         queue_url: &str,
         entry: ReceiptEntry<'_>,
+        deadline: Instant,
     ) -> Result<(), SinkError> {
         let operation = match entry.visibility_timeout {
             None => DELETE_MESSAGE,
             Some(_) => CHANGE_VISIBILITY,
         };
         let request = Settle { queue_url, entry };
-        let EmptyReply {} = self
-            .call(operation, queue_url, &request, self.deadline())
-            .await?;
+        let EmptyReply {} = self.call(operation, queue_url, &request, deadline).await?;
         Ok(())
     }
 
@@ -139,8 +138,13 @@ impl SqsApi {
         entries: &[ReceiptEntry<'_>],
         deadline: Instant,
     ) -> Vec<Answer> {
-        let operation = match entries.first() {
-            Some(entry) if entry.visibility_timeout.is_none() => DELETE_MESSAGE_BATCH,
+        let operation = match entries {
+            [first, ..] if first.visibility_timeout.is_none() => DELETE_MESSAGE_BATCH,
+            // Some emulators lack the batch action, which saves no request here.
+            [only] => {
+                let settled = self.settle(queue_url, *only, deadline).await;
+                return vec![settled.map(|()| Receipt::new())];
+            }
             _ => CHANGE_VISIBILITY_BATCH,
         };
         let request = to_json(&SettleBatch::new(queue_url, entries));
@@ -153,6 +157,11 @@ impl SqsApi {
             // A failure of the whole request applies to every entry.
             Err(error) => return entries.iter().map(|_| Err(error.clone())).collect(),
         };
+
+        if response.is_empty() {
+            let error = exchange.reply.identify(empty_batch("batch_settlement"));
+            return vec![Err(error); entries.len()];
+        }
 
         let mut answers = BatchReply::new(entries.len());
         for entry in response.successful {

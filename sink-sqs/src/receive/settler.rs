@@ -136,7 +136,7 @@ impl Settler {
         let Some(batchers) = &self.batchers else {
             let QueueCalls { api, queue_url } = &self.queue;
             // Boxing keeps this large future out of the batched settlements.
-            return Box::pin(api.settle(queue_url, change.entry())).await;
+            return Box::pin(api.settle(queue_url, change.entry(), api.deadline())).await;
         };
 
         let batcher = match change.visibility_timeout {

@@ -1,6 +1,6 @@
 //! Extends the visibility timeouts of received messages until they are settled.
 //!
-//! A background task extends them with `ChangeMessageVisibilityBatch`, and exits when no message
+//! A background task extends them, up to ten in a request, and exits when no message
 //! remains. It runs where the polls do: on the subscription's thread, or on a runtime whose clock
 //! is paused.
 
@@ -35,7 +35,7 @@ const MAX_CALLS: usize = 16;
 /// The minimum delay between two attempts to extend the same timeout.
 const MIN_EXTENSION_DELAY: Duration = Duration::from_millis(50);
 
-/// Abstracts `ChangeMessageVisibilityBatch`, so that tests can script its results.
+/// Abstracts the requests that extend messages, so that tests can script their results.
 pub(super) trait ChangeVisibility: Send + Sync + 'static {
     /// Sets the visibility timeouts of up to ten messages, each given as a receipt handle and a
     /// number of seconds from now. Returns one result per message, in order.

@@ -8,7 +8,7 @@ use dispatch_api::{Outcome, Receipt, SinkError};
 
 use super::deduplication;
 use super::message::{EncodedMessage, SEND_LESS};
-use crate::errors::{ReplyContext, SentMessage, is_too_long, not_json, unexpected};
+use crate::errors::{ReplyContext, SentMessage, empty_batch, is_too_long, not_json, unexpected};
 use crate::http::HttpReply;
 use crate::wire::digest::Md5Hex;
 use crate::wire::{BatchResponse, Sent, parse_reply};
@@ -57,6 +57,11 @@ pub(super) fn read_batch_reply(
             );
         }
     };
+
+    if response.is_empty() {
+        let error = reply.identify(empty_batch("batch"));
+        return (vec![Err(error); messages.len()], 0);
+    }
 
     let message_at = |index: Option<usize>| messages.get(index?);
     let mut answers = BatchReply::new(messages.len());

@@ -281,6 +281,12 @@ pub(crate) struct BatchResponse {
     pub(crate) failed: Vec<FailedEntry>,
 }
 
+impl BatchResponse {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.successful.is_empty() && self.failed.is_empty()
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct FailedEntry {

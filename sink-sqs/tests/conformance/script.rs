@@ -47,32 +47,33 @@ impl Script {
             (Operation::Receive, _) => &[sqs::Operation::ReceiveMessage],
             (Operation::Ack, true) => &[sqs::Operation::DeleteMessageBatch],
             (Operation::Ack, false) => &[sqs::Operation::DeleteMessage],
-            (Operation::Nack, false) => &[sqs::Operation::ChangeMessageVisibility],
-            (Operation::Nack, true) | (Operation::Extend, _) => {
-                &[sqs::Operation::ChangeMessageVisibilityBatch]
-            }
+            (Operation::Nack | Operation::Extend, _) => &[
+                sqs::Operation::ChangeMessageVisibility,
+                sqs::Operation::ChangeMessageVisibilityBatch,
+            ],
             (other, _) => panic!("the fixture knows no request of {other:?}"),
         }
     }
 
-    /// Returns a predicate for the requests of `operation`. A visibility batch is an extension if
+    /// Returns a predicate for the requests of `operation`. A visibility change is an extension if
     /// every entry requests a full lease, and otherwise a nack. A nack whose delay equals the lease
     /// is therefore mistaken for an extension.
     fn is_of(&self, operation: Operation) -> impl Fn(&Value) -> bool + Send + Sync + 'static {
         let extensions = Arc::clone(&self.extensions);
-        let is_batched = self.is_batched;
         move |request| {
-            let extends = || {
-                let extensions = extensions.lock().unwrap_or_else(PoisonError::into_inner);
-                let entries = request["Entries"].as_array();
-                entries.into_iter().flatten().all(|entry| {
-                    let seconds = entry["VisibilityTimeout"].as_u64();
-                    seconds.is_some_and(|seconds| extensions.contains(&seconds))
-                })
+            let entries = match request["Entries"].as_array() {
+                Some(entries) => entries,
+                None => std::slice::from_ref(request),
             };
+            let changes = entries.iter().filter(|it| it["ReceiptHandle"].is_string());
+            let timeouts =
+                Vec::from_iter(changes.filter_map(|it| it["VisibilityTimeout"].as_u64()));
+
+            let extensions = extensions.lock().unwrap_or_else(PoisonError::into_inner);
+            let extends = timeouts.iter().all(|seconds| extensions.contains(seconds));
             match operation {
-                Operation::Extend => extends(),
-                Operation::Nack if is_batched => !extends(),
+                Operation::Extend => !timeouts.is_empty() && extends,
+                Operation::Nack => !extends,
                 _ => true,
             }
         }

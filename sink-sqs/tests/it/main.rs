@@ -29,6 +29,7 @@ mod credential_process;
 #[cfg(feature = "default-chain")]
 mod credentials;
 mod delivery;
+mod emulators;
 mod environment;
 mod fan_out;
 mod guide;

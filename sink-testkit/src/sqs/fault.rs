@@ -171,6 +171,9 @@ impl Fault {
     ///
     /// `fault_of` receives each entry's zero-based position and its message body. The fault applies
     /// only to a request in which `fault_of` selects an entry.
+    ///
+    /// A `ChangeMessageVisibility` request counts as a batch of one, so that one fault can fail every
+    /// extension of a message. Only [`EntryFault::Failed`] has an effect on such a request.
     pub fn entries(
         fault_of: impl Fn(usize, &str) -> Option<EntryFault> + Send + Sync + 'static,
     ) -> Self {

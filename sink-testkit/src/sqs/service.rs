@@ -351,8 +351,13 @@ fn next_fault(
     let request: Value = serde_json::from_slice(body).unwrap_or_default();
     let queue = request["QueueUrl"].as_str().unwrap_or_default();
     let queue = queue.rsplit('/').next().unwrap_or_default();
-    let entries = request["Entries"].as_array().into_iter().flatten();
+    let is_batch_of_one = operation == Operation::ChangeMessageVisibility;
+    let entries = match is_batch_of_one {
+        true => std::slice::from_ref(&request),
+        false => request["Entries"].as_array().map_or(&[][..], Vec::as_slice),
+    };
     let bodies: Vec<String> = entries
+        .iter()
         .map(|entry| match entry["ReceiptHandle"].as_str() {
             Some(handle) => shared.state().message_body(queue, handle),
             None => entry["MessageBody"].as_str().map(str::to_owned),
@@ -362,7 +367,17 @@ fn next_fault(
 
     let fault = lock(&shared.faults).next(operation, &request, &bodies)?;
     let entry_faults = fault.entry_faults(&bodies);
-    Some((fault, entry_faults))
+    Some(match (is_batch_of_one, &*entry_faults) {
+        (false, _) => (fault, entry_faults),
+        (true, [Some(EntryFault::Failed(code, is_sender_fault))]) => {
+            let status = match is_sender_fault {
+                true => StatusCode::BAD_REQUEST,
+                false => StatusCode::INTERNAL_SERVER_ERROR,
+            };
+            (Fault::answer(Answer::error_named(code, status)), Vec::new())
+        }
+        (true, _) => (fault, Vec::new()),
+    })
 }
 
 /// Returns a request's operation and, unless it was posted to `/`, the queue that its path names.

@@ -130,3 +130,17 @@ async fn a_fault_sees_the_message_of_a_receipt_handle_and_may_affect_every_entry
     assert_eq!(answer, json!({ "Failed": failed }));
     assert_eq!(stored(&server, "q"), ["a"]);
 }
+
+#[tokio::test]
+async fn an_entry_fault_fails_a_single_visibility_change_of_its_message() {
+    let (server, client) = standard().await;
+    let gone = EntryFault::failed("ReceiptHandleIsInvalid", true);
+    let fault = Fault::entries(move |_, body| (body == "a").then(|| gone.clone()));
+    server.fault(None, fault.always());
+
+    for (body, status) in [("a", 400), ("b", 200)] {
+        client.put("q", body).await;
+        let message = client.take("q").await.remove(0);
+        assert_eq!(client.hide("q", &message, 60).await.status, status);
+    }
+}

@@ -163,6 +163,7 @@ impl Handler for Responder {
                 self.delete(body).await;
                 batch_changed(body)
             }
+            "ChangeMessageVisibility" => Some(Bytes::from_static(b"{}")),
             "ChangeMessageVisibilityBatch" => batch_changed(body),
             "GetQueueAttributes" => Some(self.attributes()),
             _ => None,
