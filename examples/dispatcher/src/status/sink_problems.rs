@@ -14,6 +14,8 @@ const THROTTLE_ADVICE: &str = "The destination asked for a delay. If this persis
      the destination's limit.";
 const BACKOFF_ADVICE: &str =
     "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
+const DOWN_ADVICE: &str = "Pending hooks are retried automatically; once the cause is fixed, \
+     `resume` retries them without waiting for their backoff.";
 const BLOCKED_ADVICE: &str =
     "If only some hooks fail, find them with `dispatcher blocked` and abandon them.";
 
@@ -303,8 +305,11 @@ fn of_group(
         (count, state + &backlog(group))
     };
 
-    // One bad hook at an ordered sink looks like an outage, and `resume` would only retry it.
     let mut advice = sink_advice(first, is_in_backoff);
+    if kind == Kind::SinkDown && group.waiting > 0 {
+        advice = format!("{advice} {DOWN_ADVICE}");
+    }
+    // One bad hook at an ordered sink looks like an outage, and `resume` would only retry it.
     if kind == Kind::SinkDown && group.blocked_keys > 0 {
         advice = format!("{advice} {BLOCKED_ADVICE}");
     }

@@ -250,6 +250,21 @@ fn a_report_stands_if_the_retry_may_not_have_been_read() {
 }
 
 #[test]
+fn the_advice_says_why_a_sink_that_is_down_should_be_resumed() {
+    let mut world = World::new([Truth::Down]);
+    (world.nodes[0].summary, world.sink.delivered_at) = Default::default();
+
+    let problem = world.assess().1.remove(0);
+
+    assert_eq!(problem.command.as_deref(), Some("dispatcher resume main"));
+    assert_eq!(
+        problem.advice,
+        "main: 0: . Pending hooks are retried automatically; once the cause is fixed, `resume` \
+         retries them without waiting for their backoff."
+    );
+}
+
+#[test]
 fn a_sink_that_is_down_points_to_its_blocked_keys() {
     for blocked_keys in [0, 1] {
         let mut world = World::new([Truth::Down]);
