@@ -186,6 +186,9 @@ async function addDestination(tools) {
   await openView('Sources');
   await row(`${shop.urls()[0]}/webhooks/`).locator('time').waitFor();
   await picture('sources');
+  await press('Test hook: shop');
+  await see(`--url '${shop.urls()[1]}'`);
+  await confirm('Close');
 }
 
 async function clickOutage({ page, row, openView }) {

@@ -8,6 +8,7 @@ import { createServer } from 'node:http';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { serveUnder } from './proxy.mjs';
 
 export const MARKUP = '<img src=x onerror=alert(1)>';
 const SECRET = 'the-secret-of-the-sender';
@@ -60,12 +61,16 @@ async function startEndpoint() {
   return endpoint;
 }
 
-/** Starts with a wrong secret. */
-export async function startShop(start, folder) {
+/** Starts with a wrong secret. With `adminPath`, a proxy serves the admin listener under that path. */
+export async function startShop(start, folder, adminPath) {
   const endpoint = await startEndpoint();
   const file = join(folder, 'dispatcher.toml');
   const configure = (secret) => writeFileSync(file, configuration({ folder, endpoint: endpoint.url, secret }));
-  const serve = () => start('\nstore ', 'serve', '--config', file);
+  async function serve() {
+    const started = await start('\nstore ', 'serve', '--config', file);
+    if (adminPath) started.urls[1] = await serveUnder(adminPath, started.urls[1]);
+    return started;
+  }
   mkdirSync(folder);
   configure('a-wrong-secret');
   let server = await serve();

@@ -144,7 +144,7 @@ async function inBrowser(name, width, test) {
   page.on('pageerror', (error) => errors.push(error));
   page.on('console', (message) => message.text().includes('Content Security Policy') && errors.push(message.text()));
   if (options.assets) {
-    await page.route(/:\d+\/(page\/.*)?$/, async (route) => {
+    await page.route(/:\d+(\/gateway)?\/(page\/.*)?$/, async (route) => {
       const file = route.request().url().split('/').at(-1) || 'index.html';
       await route.fulfill({ response: await route.fetch(), status: 200, path: join(options.assets, file) });
     });
@@ -174,8 +174,8 @@ async function inBrowser(name, width, test) {
   await page.close();
 }
 
-const answer = (steps, input) => async ({ name, page, picture }) => {
-  const shop = await startShop(start, join(folder, name));
+const answer = (steps, input, adminPath) => async ({ name, page, picture }) => {
+  const shop = await startShop(start, join(folder, name), adminPath);
   for (const step of steps) await step(session({ page, user: input(page), shop, picture }));
 };
 
@@ -188,7 +188,7 @@ try {
   await Promise.all([
     inBrowser('queue', 1440, walk),
     inBrowser('desktop', 1280, answer([...QUESTIONS, ...EDGE_CASES, ...DIAGNOSIS, useScopedTokens], mouse)),
-    inBrowser('phone', 375, answer([...QUESTIONS, ...DIAGNOSIS], keyboard)),
+    inBrowser('phone', 375, answer([...QUESTIONS, ...DIAGNOSIS], keyboard, '/gateway')),
   ]);
 } finally {
   started.forEach((child) => child.kill('SIGKILL'));

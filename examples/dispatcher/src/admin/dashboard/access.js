@@ -1,6 +1,17 @@
 // @ts-check
 // What the token may do. The server enforces it; the dashboard only omits what would be refused.
 
+/** The URL of the admin listener, without a final slash. A proxy may serve it under a path. */
+export const ADMIN_URL = location.origin + location.pathname.replace(/\/[^/]*$/, '');
+
+/** The reader's choices in this tab. Another service under the same origin must not get the token. */
+export const session = {
+  /** @param {'token' | 'tenant'} key */
+  get: (key) => sessionStorage.getItem(`${ADMIN_URL} ${key}`),
+  /** @type {(key: 'token' | 'tenant', value: string) => void} */
+  set: (key, value) => sessionStorage.setItem(`${ADMIN_URL} ${key}`, value),
+};
+
 /** @type {{ scopes: string[] | null, tenants: string[] | null }} */
 export const caller = { scopes: null, tenants: null };
 
@@ -9,7 +20,7 @@ export const may = (...scopes) => scopes.every((scope) => caller.scopes?.include
 
 /** The tenant that a tenant-limited token is viewing. */
 export function ownTenant() {
-  const chosen = sessionStorage.getItem('tenant');
+  const chosen = session.get('tenant');
   return caller.tenants?.find((tenant) => tenant === chosen) ?? caller.tenants?.[0];
 }
 

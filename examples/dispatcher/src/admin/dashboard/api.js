@@ -1,6 +1,6 @@
 // The admin API: requests, with a token where the server asks for one, and the live state of the sinks.
 
-import { caller, may, ownTenant } from './access.js';
+import { ADMIN_URL, caller, may, ownTenant, session } from './access.js';
 import { ask, h, search } from './parts.js';
 
 const NO_CONNECTION = 'No connection to the server.';
@@ -26,7 +26,7 @@ let asking = null;
 
 /** Asks for a token, once for all requests that need it. */
 function askForToken() {
-  const known = sessionStorage.getItem('token');
+  const known = session.get('token');
   const input = { name: 'token', type: 'password', required: true, autocomplete: 'current-password' };
   asking ??= new Promise((resolve) =>
     ask({
@@ -36,7 +36,7 @@ function askForToken() {
       go: 'Continue',
       run({ token }) {
         if (/[^ -~]/.test(token.trim())) throw new Error('A token consists of ASCII characters.');
-        sessionStorage.setItem('token', token.trim());
+        session.set('token', token.trim());
         // The new token may have other scopes.
         if (caller.scopes) location.reload();
       },
@@ -55,12 +55,12 @@ function askForToken() {
 export async function request(method, path, { query, body, signal, accept = 'application/json' } = {}) {
   if (method === 'GET' && PER_TENANT.test(path)) query = { ...query, tenant: query?.tenant ?? ownTenant() };
   for (;;) {
-    const token = sessionStorage.getItem('token');
+    const token = session.get('token');
     const headers = { accept };
     if (token) headers.authorization = `Bearer ${token}`;
     if (body) headers['content-type'] = 'application/json';
     const options = { method, headers, signal, body: body && JSON.stringify(body) };
-    const response = await fetch(`/v1/${path}${search(query)}`, options).catch(() => {
+    const response = await fetch(`${ADMIN_URL}/v1/${path}${search(query)}`, options).catch(() => {
       throw new Error(NO_CONNECTION);
     });
     if (response.ok) return response;

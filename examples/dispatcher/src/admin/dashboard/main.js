@@ -1,6 +1,6 @@
 // The frame: the view that the URL names, and the first line, which says whether everything is all right.
 
-import { caller, may, mayOpen, ownTenant, scopeOf } from './access.js';
+import { caller, may, mayOpen, ownTenant, scopeOf, session } from './access.js';
 import { activity } from './activity.js';
 import { follow, get, live, unfollow } from './api.js';
 import { blockedKeys } from './blocked-keys.js';
@@ -121,7 +121,7 @@ function redraw() {
 }
 
 function switchTenant(name) {
-  sessionStorage.setItem('tenant', name);
+  session.set('tenant', name);
   location.reload();
 }
 
@@ -139,7 +139,7 @@ function drawAccount() {
   draw(
     $('#account'),
     choices && h('select', { 'aria-label': 'Tenant', onchange }, choices),
-    sessionStorage.getItem('token') && button('Sign out', signOut),
+    session.get('token') && button('Sign out', signOut),
   );
 }
 

@@ -3,7 +3,7 @@
 
 /** @import { Page, Query, Source, SourceRoute } from './types.js' */
 
-import { may } from './access.js';
+import { ADMIN_URL, may } from './access.js';
 import { get } from './api.js';
 import { shellQuote } from './body.js';
 import { filters } from './filters.js';
@@ -104,6 +104,6 @@ function testHook(source, tenant) {
   const unsigned = `curl ${shellQuote(source.url)} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
   const secret = source.managed_by === 'api' ? "DISPATCHER_SECRET='the secret' " : '# Without ./dispatcher.toml, set DISPATCHER_SECRET.\n';
   const ofTenant = tenant && !source.tenant ? ` --tenant ${shellQuote(tenant)}` : '';
-  const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant} --url ${shellQuote(location.origin)}`;
+  const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant} --url ${shellQuote(ADMIN_URL)}`;
   return showCommand(`Send a test hook to ${source.source_id}`, source.verification === 'none' ? unsigned : signed);
 }
