@@ -13,6 +13,7 @@ mod handlers;
 mod histories;
 mod keeping;
 mod keys;
+mod outages;
 mod pipelining;
 mod positions;
 mod registration;

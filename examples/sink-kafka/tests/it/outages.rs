@@ -1,0 +1,102 @@
+//! Tests a `Consumer` with a circuit breaker while its handler fails for every record.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::consume::{
+    Consumer, ConsumerSettings, Received, Settlement, Source as _, Stop, SubscriptionPlan,
+};
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::consuming::put;
+use crate::support::Cluster;
+use crate::wait::HANG_TIMEOUT;
+use crate::{consuming, rejections};
+
+const KEYS: usize = 6;
+const RECORDS: usize = 600;
+/// The handler calls that fail in an outage. The breaker opens after five.
+const FAILURES: usize = 10;
+/// Twice the source's limit of ten deliveries per handler.
+const MAX_UNSETTLED: u64 = 160;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Input {
+    WithoutCopies,
+    WithCopies,
+    /// The consumer is stopped before the handler recovers.
+    EndlessWithoutCopies,
+}
+
+#[derive(Default)]
+struct Calls {
+    failed: usize,
+    handled: BTreeSet<usize>,
+    /// The records that were handled before the previous one of their key.
+    overtaking: usize,
+}
+
+/// Returns the number of handled records, and whether any overtook an earlier one of its key.
+async fn run(input: Input) -> (usize, bool) {
+    let cluster = Cluster::start(1);
+    let texts = Vec::from_iter((0..RECORDS).map(|it| it.to_string()));
+    let record = |number: usize| (texts[number % KEYS].as_bytes(), texts[number].as_bytes());
+    put(&cluster, &Vec::from_iter((0..RECORDS).map(record)), &[]);
+    let subscription = match input {
+        Input::WithCopies => rejections::source(&cluster, json!({})).open().await,
+        _ => {
+            let source = consuming::source(&cluster, "workers", &[]);
+            source.open(&SubscriptionPlan::new()).await
+        }
+    };
+
+    let is_endless = input == Input::EndlessWithoutCopies;
+    let (calls, stop) = (Arc::new(watch::Sender::new(Calls::default())), Stop::new());
+    let mut progress = calls.subscribe();
+    let handler = move |received: Received| {
+        let number: usize = received.json().unwrap();
+        let mut settlement = Settlement::Ack;
+        calls.send_modify(|calls| {
+            if is_endless || calls.failed < FAILURES {
+                calls.failed += 1;
+                settlement = Settlement::RetryAfter(Duration::from_millis(100));
+            } else if calls.handled.insert(number) && number >= KEYS {
+                calls.overtaking += usize::from(!calls.handled.contains(&(number - KEYS)));
+            }
+        });
+        ready(settlement)
+    };
+
+    let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
+    let running = consumer.run(subscription.unwrap(), handler, stop.clone());
+    let (report, ()) = tokio::join!(running, async {
+        let is_over = |it: &Calls| it.handled.len() == RECORDS || it.failed > FAILURES;
+        drop(timeout(HANG_TIMEOUT, progress.wait_for(is_over)).await);
+        stop.by(Instant::now());
+    });
+
+    let calls = progress.borrow();
+    if is_endless {
+        // Each failure can release the unsettled records, which are then received again.
+        assert!(report.received <= MAX_UNSETTLED * 2, "{report:?}");
+    }
+    (calls.handled.len(), calls.overtaking > 0)
+}
+
+#[tokio::test]
+async fn a_held_record_blocks_its_key_unless_its_retry_is_a_copy() {
+    let rows = [
+        (Input::WithoutCopies, (600, false)),
+        (Input::WithCopies, (600, true)),
+        (Input::EndlessWithoutCopies, (0, false)),
+    ];
+
+    let found = join_all(rows.map(async |(input, _)| (input, run(input).await))).await;
+
+    assert_eq!(found, rows);
+}
