@@ -128,6 +128,12 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
             "NotAssigned",
             "the partition was assigned to another member of the group",
         ),
+        Code::NotImplemented => (
+            Transient,
+            "BrokerError",
+            "this build cannot read a batch of records: gzip and zstd compression need the cargo \
+             feature sink-kafka/full",
+        ),
         _ => (Transient, "BrokerError", "the broker returned an error"),
     }
 }

@@ -154,6 +154,7 @@
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
 //! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable, or receiving has stopped because too many records are waiting or uncommitted. |
 //! | `MessagesWithheld` | retry after | With `until_empty` and `max_attempts`, a record waits in place for over a minute. A `Consumer` continues until it is handled or dead-lettered. |
+//! | `BrokerError` | transient | See the error's text. Without the feature `full`, a batch with gzip or zstd compression stops its partition, and is not skipped. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |
 //! | `NotAssigned` | | Another member now has the partition, and will receive the record. |
 //! | `PollExceeded` | transient | The consumer stalled, and is rejoining the group. |

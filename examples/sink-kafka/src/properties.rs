@@ -55,8 +55,8 @@ enum PropertyError {
     #[error("invalid value; see CONFIGURATION.md of librdkafka")]
     InvalidValue,
     #[error(
-        "not supported by this build: TLS, SCRAM, gzip and zstd need the cargo feature \
-         sink-kafka/full, Kerberos needs rdkafka/gssapi, and OIDC needs rdkafka/curl"
+        "not supported by this build: TLS, SCRAM, and gzip or zstd compression need the cargo \
+         feature sink-kafka/full, Kerberos needs rdkafka/gssapi, and OIDC needs rdkafka/curl"
     )]
     NotBuilt,
     #[error("IAM authentication is not supported; use SCRAM-SHA-512 or a TLS client certificate")]

@@ -3,8 +3,11 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use crate::consuming::{STEP_TIMEOUT, open, put, take};
+use dispatch_api::ErrorClass;
+
+use crate::consuming::{STEP_TIMEOUT, max, open, put, take};
 use crate::support::{Cluster, TOPIC};
+use crate::wait::eventually;
 
 fn with_length(parts: &[&[u8]]) -> Vec<u8> {
     let bytes = parts.concat();
@@ -13,11 +16,13 @@ fn with_length(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Stores one encoded record in partition 0, with version 3 of the Produce request.
-fn put_encoded(cluster: &Cluster, record: &[u8]) {
+fn put_encoded(cluster: &Cluster, codec: u8, record: &[u8]) {
     let one = &1_i32.to_be_bytes();
     let batch = with_length(&[
         &[0, 0, 0, 0, 2], // The leader's epoch, and the format.
-        &[0; 26],         // The checksum, which nobody verifies, flags, offset and timestamps.
+        &[0; 4],          // The checksum, which nobody verifies.
+        &[0, codec],      // The flags.
+        &[0; 20],         // The offset and the timestamps.
         &[0xff; 14],      // The producer has no id.
         one,
         record,
@@ -50,6 +55,7 @@ async fn a_header_whose_name_is_not_text_is_omitted() {
     // The value `odd`, with the headers `\xff: x` and `k: v`.
     put_encoded(
         &cluster,
+        0,
         b"\x22\0\0\0\x01\x06odd\x04\x02\xff\x02x\x02k\x02v",
     );
     put(&cluster, &[(b"key", b"next")], &[]);
@@ -60,4 +66,30 @@ async fn a_header_whose_name_is_not_text_is_omitted() {
     assert_eq!(odd.body(), "odd");
     assert_eq!(odd.attributes(), [("k".to_owned(), "v".into())]);
     assert_eq!(next.body(), "next");
+}
+
+#[tokio::test]
+async fn a_batch_whose_codec_is_not_built_stops_its_partition_and_names_the_feature() {
+    // Tests are built with every codec. librdkafka treats an unassigned one like a missing one.
+    const UNASSIGNED_CODEC: u8 = 7;
+    let cluster = Cluster::start(1);
+    put_encoded(&cluster, UNASSIGNED_CODEC, b"compressed");
+    put(&cluster, &[(b"key", b"next")], &[]);
+    let subscription = open(&cluster, &[]).await;
+
+    let error = eventually(async || match subscription.receive(max(1)).await {
+        Err(error) if error.code() != "NotJoined" => Ok(error),
+        other => {
+            assert!(other.unwrap_or_default().is_empty());
+            Err("no error")
+        }
+    })
+    .await;
+
+    let text = error.to_string();
+    assert_eq!(error.class(), ErrorClass::Transient);
+    assert!(
+        text.contains("compression") && text.contains("sink-kafka/full"),
+        "{text}"
+    );
 }
