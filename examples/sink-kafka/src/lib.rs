@@ -105,10 +105,11 @@
 //! its partitions. It also holds about 100 failed records, which keep the offsets of their
 //! partitions from advancing. If the fault affects only one machine, stop that worker.
 //!
-//! If a topic is deleted and created again, the source consumes it from the beginning. The source
-//! detects this by storing the topic's id in the metadata of each commit, which needs Kafka 2.8.
-//! For the same reason, it ignores offsets that were copied from another cluster together with
-//! their metadata.
+//! If a topic is deleted and created again, the source consumes it from its oldest record. This can
+//! need a new subscription: `receive` then fails with `UnknownTopic`, after which
+//! `Consumer::run_source` and the worker open one. The source detects the change by storing the
+//! topic's id in the metadata of each commit, which needs Kafka 2.8. For the same reason, it ignores
+//! offsets that were copied from another cluster together with their metadata.
 //!
 //! ### Retries and dead letters
 //!

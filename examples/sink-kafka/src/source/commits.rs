@@ -143,12 +143,9 @@ impl Shared {
         }
 
         let topic_ids = self.context.topic_ids();
-        let position = |Place {
-                            partition, offset, ..
-                        }| Position {
-            partition,
-            offset,
-            metadata: topic_ids.metadata(partition),
+        let position = |place: Place| Position {
+            place,
+            metadata: topic_ids.metadata(place.partition),
         };
         offsets.all_unconfirmed().map(position).collect()
     }

@@ -20,7 +20,9 @@ impl Ends {
         topic: &str,
         timeout: Duration,
     ) -> KafkaResult<Self> {
-        let metadata = consumer.fetch_metadata(None, timeout)?;
+        // Naming the topic makes the client track its id, even while it has no partition. These
+        // ends are then not applied to a later topic of the same name.
+        let metadata = consumer.fetch_metadata(Some(topic), timeout)?;
         let found = metadata.topics().iter().find(|it| it.name() == topic);
         // An incomplete list would make the other partitions start at their beginning.
         let found = found.filter(|it| !it.partitions().is_empty());

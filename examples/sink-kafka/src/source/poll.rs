@@ -76,6 +76,7 @@ impl Shared {
             if self.context.offsets().is_closed {
                 return Err(SourceError::subscription_closed());
             }
+            member.check_epochs()?;
 
             let polled = self.poll(&member, max.min(MAX_BURST), wait.until).await;
             let now = Instant::now();

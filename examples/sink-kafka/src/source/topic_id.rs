@@ -11,6 +11,28 @@ use std::sync::Arc;
 const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 const METADATA_PREFIX: &str = "topic_id=";
 
+/// A fact about the topic that librdkafka reports only in its debug log.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Metadata<'a> {
+    TopicId(&'a str),
+    LeaderEpoch { partition: i32, epoch: i32 },
+}
+
+impl<'a> Metadata<'a> {
+    pub(super) fn in_log(message: &'a str) -> Option<Self> {
+        if let Some((_, ids)) = message.split_once(" changed id from ") {
+            let id = ids.split_once(" to ")?.1.trim();
+            return (id != NO_TOPIC_ID).then_some(Self::TopicId(id));
+        }
+
+        let (before, leader) = message.split_once("] Leader ")?;
+        Some(Self::LeaderEpoch {
+            partition: before.rsplit_once('[')?.1.parse().ok()?,
+            epoch: leader.split_once(" Epoch ")?.1.trim().parse().ok()?,
+        })
+    }
+}
+
 /// Tracks which topic the position of each assigned partition belongs to.
 #[derive(Debug, Default)]
 pub(super) struct TopicIds {
@@ -20,25 +42,42 @@ pub(super) struct TopicIds {
     positions: BTreeMap<i32, Option<Arc<str>>>,
     /// The assigned partitions whose committed metadata has not been read.
     unread: BTreeSet<i32>,
-    /// Whether the topic's id has changed since the brokers first reported it.
-    pub(super) has_changed: bool,
+    /// The topic's id before its latest change.
+    previous: Option<Arc<str>>,
+    /// The highest leader epoch of each partition of the current topic.
+    epochs: BTreeMap<i32, i32>,
+    /// The same for deleted topics, until the partition's new epoch is known.
+    deleted_epochs: BTreeMap<i32, i32>,
+    /// Whether a partition has a lower leader epoch than in a deleted topic. librdkafka keeps the
+    /// higher one, and the brokers then reject its fetches without any error being reported.
+    pub(super) has_epoch_decreased: bool,
 }
 
 impl TopicIds {
-    /// Returns the topic's new id, if this log message names one. librdkafka reports it in no other
-    /// way.
-    pub(super) fn in_log(message: &str) -> Option<&str> {
-        let (_, ids) = message.split_once(" changed id from ")?;
-        let (_, id) = ids.split_once(" to ")?;
-        Some(id.trim()).filter(|id| *id != NO_TOPIC_ID)
-    }
-
     pub(super) fn set_current(&mut self, id: &str) {
-        self.has_changed |= self.current.as_deref().is_some_and(|known| known != id);
+        if self.current.as_deref().is_some_and(|known| known != id) {
+            self.previous = self.current.take();
+            self.deleted_epochs.append(&mut self.epochs);
+        }
+
         let id = self.current.insert(id.into());
         for position in self.positions.values_mut() {
             position.get_or_insert_with(|| Arc::clone(id));
         }
+    }
+
+    /// Whether the topic's id has changed since the brokers first reported it.
+    pub(super) fn has_changed(&self) -> bool {
+        self.previous.is_some()
+    }
+
+    pub(super) fn set_epoch(&mut self, partition: i32, epoch: i32) {
+        // A broker without leader epochs reports -1, which the client always accepts.
+        let deleted = self.deleted_epochs.remove(&partition);
+        self.has_epoch_decreased |= deleted.is_some_and(|it| (0..it).contains(&epoch));
+
+        let highest = self.epochs.entry(partition).or_insert(epoch);
+        *highest = epoch.max(*highest);
     }
 
     pub(super) fn assigned(&mut self, partitions: BTreeSet<i32>) {
@@ -54,13 +93,19 @@ impl TopicIds {
         &self.unread
     }
 
-    /// Records the metadata of a partition's committed offset.
-    pub(super) fn read(&mut self, partition: i32, metadata: &str) {
-        if self.unread.remove(&partition) {
-            let id = metadata.strip_prefix(METADATA_PREFIX).map(Arc::from);
-            self.positions
-                .insert(partition, id.or(self.current.clone()));
+    /// Records the metadata of a partition's committed offset, or that it has no such offset.
+    pub(super) fn read(&mut self, partition: i32, metadata: Option<&str>) {
+        if !self.unread.remove(&partition) {
+            return;
         }
+
+        let id = match metadata {
+            Some(metadata) => metadata.strip_prefix(METADATA_PREFIX).map(Arc::from),
+            // The client starts at its cached beginning, which may be that of the deleted topic.
+            None => self.previous.clone(),
+        };
+        self.positions
+            .insert(partition, id.or(self.current.clone()));
     }
 
     /// Returns the metadata to commit with a partition's offset.
@@ -86,5 +131,46 @@ impl TopicIds {
 
     pub(super) fn rewound(&mut self, partition: i32) {
         self.positions.insert(partition, self.current.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_names_topic_ids_and_leader_epochs() {
+        let epoch = Metadata::LeaderEpoch {
+            partition: 12,
+            epoch: 3,
+        };
+        for (message, expected) in [
+            ("changed id from a to b", Some(Metadata::TopicId("b"))),
+            ("changed id from a to AAAAAAAAAAAAAAAAAAAAAA", None),
+            ("[12] Leader 1 Epoch 3", Some(epoch)),
+            ("with 12 partitions", None),
+        ] {
+            let message = format!("[thrd:main]: Topic hooks {message}");
+            assert_eq!(Metadata::in_log(&message), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_lower_epoch_in_a_new_topic_needs_a_new_client() {
+        for (id, epoch, expected) in [
+            ("new", 0, true),
+            ("new", 2, false),
+            ("new", -1, false),
+            // A broker's metadata can lag.
+            ("old", 0, false),
+        ] {
+            let mut ids = TopicIds::default();
+            ids.set_current("old");
+            ids.set_epoch(0, 2);
+
+            ids.set_current(id);
+            ids.set_epoch(0, epoch);
+            assert_eq!(ids.has_epoch_decreased, expected, "{id} {epoch}");
+        }
     }
 }

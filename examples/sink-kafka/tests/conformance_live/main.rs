@@ -22,10 +22,12 @@ mod fixture;
 mod listener;
 #[path = "../conformance/producing.rs"]
 mod producing;
+mod recreated;
 mod settings;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod size;
 mod swaps;
+mod topic;
 #[path = "../conformance/topics.rs"]
 mod topics;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
@@ -110,7 +112,8 @@ fn main() -> ExitCode {
         secure: Listener::secure(),
     };
     if adapter.unavailable().is_none() {
-        let mut trials = clients::trials(&topics, adapter.secure.as_ref());
+        let mut trials = recreated::trials(&topics);
+        trials.extend(clients::trials(&topics, adapter.secure.as_ref()));
         trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));
         if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {
