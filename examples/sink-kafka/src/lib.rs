@@ -98,6 +98,11 @@
 //! whether it is new or was never read. To avoid that, change to `earliest` once every partition has
 //! an offset.
 //!
+//! With `until_empty`, a run ends only when the member has read each of its partitions to the end,
+//! even if a quota slows it down. A `receive` can then take longer than its wait time, but a stop
+//! interrupts that delay. Records behind an open transaction, and other members' partitions, can
+//! remain.
+//!
 //! `receive` is cancel safe. Each subscription polls and commits on its own thread, so it works on
 //! any Tokio runtime.
 //!
@@ -153,7 +158,7 @@
 //! | `ClaimUnavailable` | transient | The claim check cannot return the body at present. |
 //! | `ClaimRefused` | permanent | The claim check will not return the body. |
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
-//! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable, or receiving has stopped because too many records are waiting or uncommitted. |
+//! | `MessagesWithheld` | transient | With `until_empty`, an assigned partition is unreachable or its records do not arrive, or receiving has stopped because too many records are waiting or uncommitted. |
 //! | `MessagesWithheld` | retry after | With `until_empty` and `max_attempts`, a record waits in place for over a minute. A `Consumer` continues until it is handled or dead-lettered. |
 //! | `BrokerError` | transient | See the error's text. Without the feature `full`, a batch with gzip or zstd compression stops its partition, and is not skipped. |
 //! | `NotJoined` | transient | The group is rebalancing. Call `receive` again. |

@@ -30,6 +30,7 @@ mod swaps;
 mod topic;
 #[path = "../conformance/topics.rs"]
 mod topics;
+mod until_empty;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
 #[path = "../conformance/wire.rs"]
@@ -112,7 +113,8 @@ fn main() -> ExitCode {
         secure: Listener::secure(),
     };
     if adapter.unavailable().is_none() {
-        let mut trials = recreated::trials(&topics);
+        let mut trials = until_empty::trials(&topics, adapter.secure.as_ref());
+        trials.extend(recreated::trials(&topics));
         trials.extend(clients::trials(&topics, adapter.secure.as_ref()));
         trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));

@@ -22,5 +22,6 @@ mod sending;
 mod support;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+mod until_empty;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
