@@ -123,8 +123,9 @@
 //! notices a silent server after about 30 seconds.
 //!
 //! A receive continues on a slow link while its messages keep arriving. Later receives are then smaller,
-//! but some messages of the first one can be delivered twice. After a lost connection, receives may
-//! return single messages for a while.
+//! but some messages of the first one can be delivered twice. If an unreadable message may have
+//! closed the connection, receives return single messages for a while, and the source logs a warning.
+//! That can also follow a reset that interrupts incoming data.
 //!
 //! ## Metrics
 //!
@@ -168,6 +169,7 @@ mod inbox;
 mod link;
 mod options;
 mod outgoing;
+mod reads;
 mod retention;
 mod sink;
 mod source;

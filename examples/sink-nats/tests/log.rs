@@ -16,13 +16,13 @@ use std::num::NonZeroUsize;
 use std::sync::Mutex;
 
 use dispatch_api::Sink as _;
-use dispatch_api::consume::SourceExt as _;
+use dispatch_api::consume::{Source as _, SourceExt as _, SubscriptionPlan};
 use dispatch_api::plugin::HostServices;
 use serde_json::json;
 use sink_nats::NatsSource;
 
 use crate::support::server::NatsServer;
-use crate::support::{ctx, envelope_of, sink};
+use crate::support::{ctx, envelope_of, publish_unreadable, sink};
 
 const SECRET: &str = "canarySecret";
 const PAYLOAD: &str = "canaryPayload";
@@ -47,9 +47,28 @@ async fn dead_letter_on_arrival(server: &NatsServer) {
     .await;
 }
 
+/// Receives an unreadable message twice, so that the second pull follows a lost one.
+async fn receive_unreadable(server: &NatsServer) {
+    let stream = server.jetstream().await.get_stream("HOOKS").await.unwrap();
+    stream.purge().await.unwrap();
+    publish_unreadable(server).await;
+
+    let options = json!({
+        "servers": [server.address()], "stream": "HOOKS", "durable": "unreadable",
+        "ack_wait_ms": 200,
+    });
+    let source = NatsSource::from_options(&options, &HostServices::new()).unwrap();
+    let subscription = source.open(&SubscriptionPlan::new()).await.unwrap();
+    for _ in 0..2 {
+        let error = subscription.receive(NonZeroUsize::MIN).await.unwrap_err();
+        assert_eq!(error.code(), "ConnectionLost");
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn the_log_names_an_unhandled_dead_letter_but_no_credential_and_no_payload() {
+async fn the_log_names_an_unhandled_dead_letter_and_single_pulls_but_no_credential_and_no_payload()
+{
     let server = NatsServer::start(&format!(
         r#"authorization {{ users: [{{ user: "u", password: "{SECRET}" }}] }}
         no_auth_user: "u""#
@@ -76,11 +95,14 @@ async fn the_log_names_an_unhandled_dead_letter_but_no_credential_and_no_payload
     }
 
     dead_letter_on_arrival(&server).await;
+    receive_unreadable(&server).await;
 
     let log = std::fs::read_to_string(log.path()).unwrap();
     assert!(log.contains(" sink-nats "), "{log}");
     let is_warning = |line: &str| line.contains("WARN") && line.contains("HOOKS/1");
     assert!(log.lines().any(is_warning), "no warning names the message");
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("one message at a time");
+    assert!(log.lines().any(is_warning), "no warning names single pulls");
 
     // The client traces the messages that it receives, as the crate's documentation warns.
     let is_traced_delivery = |line: &&str| {

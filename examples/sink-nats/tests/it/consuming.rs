@@ -23,7 +23,7 @@ use crate::support::server::NatsServer;
 use crate::support::soon;
 
 /// Builds a source that reads the stream `HOOKS` through the consumer `worker`.
-fn source(server: &NatsServer, change: impl FnOnce(&mut SourceOptions)) -> NatsSource {
+pub(crate) fn source(server: &NatsServer, change: impl FnOnce(&mut SourceOptions)) -> NatsSource {
     let mut options = SourceOptions::new([server.address()], "HOOKS", "worker");
     options.ack_wait_ms = Some(1_000);
     options.wait_ms = Some(300);
@@ -518,7 +518,7 @@ async fn a_filter_that_the_server_refuses_is_a_config_error() {
     assert_eq!(parts(&error), ("config", "ConsumerRefused"), "{error}");
 }
 
-async fn create_dead_stream(server: &NatsServer) -> stream::Stream {
+pub(crate) async fn create_dead_stream(server: &NatsServer) -> stream::Stream {
     let config = stream::Config {
         name: "DEAD".to_owned(),
         subjects: vec!["dead.>".to_owned()],

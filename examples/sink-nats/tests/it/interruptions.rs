@@ -5,16 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dispatch_api::consume::Subscription;
-use tokio::io::{AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::consuming::{at_most, next, open, pending_counts, publish};
 use crate::relay::{Action, relay};
 use crate::support::server::NatsServer;
-use crate::support::soon;
+use crate::support::{publish_unreadable, soon};
 use crate::wait::until;
-use crate::wire::{Frame, read_frame};
+use crate::wire::Frame;
 
 async fn server_with(messages: usize) -> NatsServer {
     let server = NatsServer::start("");
@@ -49,15 +47,6 @@ async fn attempts(subscription: &Arc<dyn Subscription>, count: usize) -> Vec<u32
 
 fn is_delivery(frame: &Frame) -> bool {
     frame.word(3).starts_with("$JS.ACK.")
-}
-
-/// Stores a message with a header that the client can neither write nor read.
-async fn publish_unreadable(server: &NatsServer) {
-    let frames = b"CONNECT {\"headers\":true}\r\nSUB stored 1\r\n\
-        HPUB hooks.acme stored 18 18\r\nNATS/1.0\r\nA: \xE9\r\n\r\n\r\n";
-    let mut socket = BufReader::new(TcpStream::connect(server.address()).await.unwrap());
-    socket.write_all(frames).await.unwrap();
-    while Frame::parse(&read_frame(&mut socket).await.unwrap().unwrap()).verb() != "MSG" {}
 }
 
 #[tokio::test]

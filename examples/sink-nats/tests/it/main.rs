@@ -18,6 +18,7 @@ mod fake;
 mod fan_out;
 mod handlers;
 mod interruptions;
+mod lost_pulls;
 mod permissions;
 mod pipelining;
 mod plugin;
@@ -25,6 +26,7 @@ mod refusals;
 mod relay;
 mod settings;
 mod support;
+mod tap;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 mod tls;

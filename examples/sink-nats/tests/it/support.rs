@@ -9,7 +9,10 @@ use std::future::Future;
 use dispatch_api::plugin::{BuiltSink, HostServices, Registry};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
+use self::server::NatsServer;
 use crate::wait::HANG_TIMEOUT;
 use sink_nats::NatsSink;
 
@@ -55,6 +58,23 @@ pub(crate) fn ctx() -> DeliveryContext {
 
 pub(crate) fn parts(error: &SinkError) -> (&'static str, Outcome, &str) {
     (error.class().as_str(), error.outcome(), error.code())
+}
+
+/// Stores a message with a header that the client can neither write nor read.
+pub(crate) async fn publish_unreadable(server: &NatsServer) {
+    let frames = b"CONNECT {\"headers\":true}\r\nSUB stored 1\r\n\
+        HPUB hooks.acme stored 18 18\r\nNATS/1.0\r\nA: \xE9\r\n\r\n\r\n";
+    let mut socket = TcpStream::connect(server.address()).await.unwrap();
+    socket.write_all(frames).await.unwrap();
+
+    let mut lines = BufReader::new(socket).lines();
+    while !lines
+        .next_line()
+        .await
+        .unwrap()
+        .unwrap()
+        .starts_with("MSG ")
+    {}
 }
 
 /// Awaits `future`, and panics if it hangs.
