@@ -72,6 +72,7 @@
 //!
 //! The source logs a warning when this limit withholds messages. If `until_empty` is set and no
 //! message is in flight, `receive` fails with `MaxAckPending` instead of reporting an empty queue.
+//! Close to the limit, a message that follows a redelivery can reach its handler a little later.
 //!
 //! ### A deleted consumer
 //!
@@ -151,7 +152,8 @@
 //! - On NATS 2.9, a server restart can look like a deleted consumer. Messages that are being handled
 //!   then fail to settle with `ConsumerNotFound`, and run again.
 //! - If a redelivery becomes due just as a receive times out, NATS 2.9 can count that attempt without
-//!   sending the message, and deliver the newest message twice.
+//!   sending the message, and deliver the newest message twice. A `wait_ms` near 0 makes that more
+//!   likely.
 //! - The sink's health check shows that a stream exists, but not that it can store messages.
 //! - If the sink may not publish to `$JS.API.STREAM.NAMES`, it reports a missing stream as
 //!   `NoResponders`, and its health check reports `not verified`.

@@ -15,6 +15,8 @@ const MAX_BATCH: usize = 256;
 pub(super) struct Durable {
     pub(super) ack_wait: Duration,
     pub(super) wait: Duration,
+    /// The longest expiry that the server accepts for a pull.
+    pub(super) max_expiry: Duration,
     pub(super) max_batch: usize,
     /// Whether the server repeats the original intervals between messages.
     pub(super) replays: bool,
@@ -61,11 +63,12 @@ pub(super) fn check_consumer(
         format!("has a max_ack_pending of {has}, which differs from the option")
     } else {
         // 0 means no limit.
-        let wait_limit = found.max_expires.filter(|max| *max > 0);
-        let wait_limit = wait_limit.map_or(config.wait, Duration::from_nanos);
+        let max_expiry = found.max_expires.filter(|max| *max > 0);
+        let max_expiry = max_expiry.map_or(Duration::MAX, Duration::from_nanos);
         return Ok(Durable {
             ack_wait,
-            wait: wait_limit.min(config.wait),
+            wait: max_expiry.min(config.wait),
+            max_expiry,
             max_batch: max_batch(found),
             replays: found.replays(),
         });

@@ -15,7 +15,6 @@ use dispatch_api::consume::{
     SourceError, SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
-use futures_util::StreamExt as _;
 use sink_nats::{NatsSource, SourceOptions};
 use tokio::time::Instant;
 
@@ -127,35 +126,6 @@ async fn a_receive_returns_early_at_max_ack_pending() {
     }
     next(&subscription).await.ack().await.unwrap();
     assert_eq!(pending_counts(&server).await, (0, 0));
-}
-
-/// On NATS 2.9, every pull that expires can cost a redelivery its attempt.
-#[tokio::test]
-#[ignore = "needs nats-server"]
-async fn only_the_pull_of_a_backlog_expires_early() {
-    for (backlog, expiry_ms) in [(0, 300), (1, 50)] {
-        let server = NatsServer::start("");
-        server.create_stream().await;
-        for _ in 0..=backlog {
-            publish(&server, "a").await;
-        }
-        let opened = open(&server, |options| options.ack_wait_ms = Some(30_000));
-        let subscription = opened.await.unwrap();
-        next(&subscription).await.ack().await.unwrap();
-
-        // The marker shows that the server has registered the observer.
-        let observer = async_nats::connect(server.address()).await.unwrap();
-        let pulls = observer.subscribe("$JS.API.CONSUMER.MSG.NEXT.>");
-        let mut pulls = pulls.await.unwrap();
-        let marker = observer.publish("$JS.API.CONSUMER.MSG.NEXT.marker", "".into());
-        marker.await.unwrap();
-        assert!(soon(pulls.next()).await.unwrap().payload.is_empty());
-
-        subscription.receive(at_most(10)).await.unwrap();
-        let pull = soon(pulls.next()).await.unwrap();
-        let request: serde_json::Value = serde_json::from_slice(&pull.payload).unwrap();
-        assert_eq!(request["expires"], expiry_ms * 1_000_000);
-    }
 }
 
 #[tokio::test]

@@ -22,6 +22,7 @@ mod lost_pulls;
 mod permissions;
 mod pipelining;
 mod plugin;
+mod pull_sizes;
 mod refusals;
 mod relay;
 mod settings;
@@ -30,6 +31,7 @@ mod tap;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 mod tls;
+mod traffic;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
 #[path = "../live/wire.rs"]
