@@ -11,18 +11,24 @@ use std::sync::Arc;
 const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 const METADATA_PREFIX: &str = "topic_id=";
 
-/// A fact about the topic that librdkafka reports only in its debug log.
+/// A fact about the topic that librdkafka reports only in its log.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Metadata<'a> {
+pub(super) enum Logged<'a> {
     TopicId(&'a str),
+    PartitionCount(i32),
     LeaderEpoch { partition: i32, epoch: i32 },
 }
 
-impl<'a> Metadata<'a> {
-    pub(super) fn in_log(message: &'a str) -> Option<Self> {
+impl<'a> Logged<'a> {
+    pub(super) fn parse(message: &'a str) -> Option<Self> {
         if let Some((_, ids)) = message.split_once(" changed id from ") {
             let id = ids.split_once(" to ")?.1.trim();
             return (id != NO_TOPIC_ID).then_some(Self::TopicId(id));
+        }
+
+        if let Some((_, counts)) = message.split_once(" partition count changed from ") {
+            let count = counts.split_once(" to ")?.1.trim();
+            return count.parse().ok().map(Self::PartitionCount);
         }
 
         let (before, leader) = message.split_once("] Leader ")?;
@@ -69,6 +75,11 @@ impl TopicIds {
     /// Whether the topic's id has changed since the brokers first reported it.
     pub(super) fn has_changed(&self) -> bool {
         self.previous.is_some()
+    }
+
+    /// The client forgets the epochs of the partitions that it has seen disappear.
+    pub(super) fn set_partition_count(&mut self, count: i32) {
+        self.epochs.retain(|partition, _| *partition < count);
     }
 
     pub(super) fn set_epoch(&mut self, partition: i32, epoch: i32) {
@@ -139,34 +150,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_names_topic_ids_and_leader_epochs() {
-        let epoch = Metadata::LeaderEpoch {
+    fn the_log_names_topic_ids_partition_counts_and_leader_epochs() {
+        let epoch = Logged::LeaderEpoch {
             partition: 12,
             epoch: 3,
         };
         for (message, expected) in [
-            ("changed id from a to b", Some(Metadata::TopicId("b"))),
+            ("changed id from a to b", Some(Logged::TopicId("b"))),
             ("changed id from a to AAAAAAAAAAAAAAAAAAAAAA", None),
             ("[12] Leader 1 Epoch 3", Some(epoch)),
+            (
+                "partition count changed from 6 to 0",
+                Some(Logged::PartitionCount(0)),
+            ),
             ("with 12 partitions", None),
         ] {
             let message = format!("[thrd:main]: Topic hooks {message}");
-            assert_eq!(Metadata::in_log(&message), expected);
+            assert_eq!(Logged::parse(&message), expected);
         }
     }
 
     #[test]
     fn only_a_lower_epoch_in_a_new_topic_needs_a_new_client() {
-        for (id, epoch, expected) in [
-            ("new", 0, true),
-            ("new", 2, false),
-            ("new", -1, false),
+        for (partitions_meanwhile, id, epoch, expected) in [
+            (1, "new", 0, true),
+            (1, "new", 2, false),
+            (1, "new", -1, false),
+            (0, "new", 0, false),
             // A broker's metadata can lag.
-            ("old", 0, false),
+            (1, "old", 0, false),
         ] {
             let mut ids = TopicIds::default();
             ids.set_current("old");
             ids.set_epoch(0, 2);
+            ids.set_partition_count(partitions_meanwhile);
 
             ids.set_current(id);
             ids.set_epoch(0, epoch);
