@@ -12,6 +12,7 @@ use crate::support::server::NatsServer;
 use crate::support::soon;
 use crate::tap::Tap;
 use crate::traffic::{Arrival, Figures, Handler, Traffic};
+use crate::wait::until;
 
 const SHORT_EXPIRY: Duration = Duration::from_millis(50);
 
@@ -165,4 +166,44 @@ async fn the_last_message_and_the_limits_decide_the_next_pull() {
         let jetstream = server.jetstream().await;
         jetstream.delete_stream("HOOKS").await.unwrap();
     }
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_short_pull_follows_several_new_messages_unless_it_can_lose_an_attempt() {
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    let tap = Tap::start(&server, Duration::ZERO).await;
+    let opening = open(&server, |options| {
+        options.servers = Some(vec![tap.address.clone()]);
+        options.ack_wait_ms = Some(600_000);
+        options.wait_ms = Some(900);
+    });
+    let subscription = opening.await.unwrap();
+
+    until("one pull takes the last several messages", async || {
+        for _ in 0..3 {
+            publish(&server, "a").await;
+        }
+
+        let (mut left, mut last_count) = (3, 0);
+        while left > 0 {
+            last_count = subscription.receive(at_most(10)).await.unwrap().len();
+            left -= last_count;
+        }
+        last_count > 1
+    })
+    .await;
+
+    publish(&server, "a").await;
+    let before = tap.pulls().len();
+    subscription.receive(at_most(10)).await.unwrap();
+
+    let client = async_nats::connect(server.address()).await.unwrap();
+    let expected = match client.server_info().version.starts_with("2.9.") {
+        true => (1, 900),
+        false => (10, 50),
+    };
+    let pull = tap.pulls()[before];
+    assert_eq!((pull.batch, pull.expiry.as_millis()), expected);
 }
