@@ -108,7 +108,8 @@
 //!
 //! A worker whose circuit breaker is open stays in the group, so healthy members do not take over
 //! its partitions. It also holds about 100 failed records, which keep the offsets of their
-//! partitions from advancing. If the fault affects only one machine, stop that worker.
+//! partitions from advancing. If the fault affects only one machine, stop that worker. On a source
+//! that cannot retry, a held record also blocks the later records of its key.
 //!
 //! If a topic is deleted and created again, the source consumes it from its oldest record. This can
 //! need a new subscription: `receive` then fails with `UnknownTopic`, after which

@@ -22,8 +22,8 @@ const KEYS: usize = 6;
 const RECORDS: usize = 600;
 /// The handler calls that fail in an outage. The breaker opens after five.
 const FAILURES: usize = 10;
-/// Twice the source's limit of ten deliveries per handler.
-const MAX_UNSETTLED: u64 = 160;
+/// The source's limit of 80 deliveries, and those that failures release and that arrive again.
+const MAX_RECEIVED_IN_OUTAGE: u64 = 320;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Input {
@@ -82,8 +82,7 @@ async fn run(input: Input) -> (usize, bool) {
 
     let calls = progress.borrow();
     if is_endless {
-        // Each failure can release the unsettled records, which are then received again.
-        assert!(report.received <= MAX_UNSETTLED * 2, "{report:?}");
+        assert!(report.received <= MAX_RECEIVED_IN_OUTAGE, "{report:?}");
     }
     (calls.handled.len(), calls.overtaking > 0)
 }
