@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
 use dispatch_api::consume::{
@@ -16,7 +17,7 @@ use rdkafka::message::Message as _;
 use rdkafka::producer::{FutureProducer, Producer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::listener::Listener;
 use crate::topic::{TIMEOUT, Topic};
@@ -39,6 +40,8 @@ enum Input {
     Transactions,
     Compaction,
     NoPartition,
+    /// Another group keeps retrying, so no fetch finds the partition at its end.
+    EndlessForeignCopies,
 }
 
 /// Returns no test for brokers other than those of `scripts/with_kafka.sh`, because the rows set a
@@ -50,6 +53,7 @@ pub(crate) fn trials(topics: &Arc<Topics>, secure: Option<&Listener>) -> Vec<Tri
         (Input::Transactions, 10),
         (Input::Compaction, 10),
         (Input::NoPartition, 0),
+        (Input::EndlessForeignCopies, 10),
     ];
 
     let trial = |(input, expected)| {
@@ -82,7 +86,7 @@ async fn run(topics: Arc<Topics>, input: Input) -> (u64, bool) {
         _ => &[],
     };
     let topic = Topic::create(Arc::clone(&topics), config);
-    let options = json!({"properties": {"client.id": topic.name}});
+    let mut options = json!({"properties": {"client.id": topic.name}});
 
     let (mut _open_transaction, mut _owner) = (None, None);
     match input {
@@ -96,6 +100,10 @@ async fn run(topics: Arc<Topics>, input: Input) -> (u64, bool) {
         }
         Input::Transactions => _open_transaction = Some(run_transactions(&topic).await),
         Input::Compaction => put_compacted(&topic).await,
+        Input::EndlessForeignCopies => {
+            options["properties"]["fetch.wait.max.ms"] = 5_000.into();
+            topic.put(0..10, "{}", None).await;
+        }
         Input::NoPartition => {
             topic.put(0..10, "{}", None).await;
             let owner = topic.source(options.clone()).open().await.unwrap();
@@ -115,11 +123,22 @@ async fn run(topics: Arc<Topics>, input: Input) -> (u64, bool) {
     let subscription = topic.source(options).open().await.unwrap();
     let handler = |_: Received| ready(Settlement::Ack);
     let running = consumer.run(subscription, handler, Stop::new());
-    let report = timeout(HANG_TIMEOUT, running).await.unwrap();
+    let report = tokio::select! {
+        report = timeout(HANG_TIMEOUT, running) => report.unwrap(),
+        never = put_foreign_copies(&topic), if input == Input::EndlessForeignCopies => never,
+    };
 
     let health = log.0.lock().unwrap();
     let is_healthy = *health == [ConsumerHealth::Ok, ConsumerHealth::NotConsuming];
     (report.acked, is_healthy)
+}
+
+async fn put_foreign_copies(topic: &Topic) -> ! {
+    let (producer, mark) = (topic.client().create().unwrap(), "count=2;group=clerks");
+    loop {
+        topic.put_with(&producer, 0..1, "{}", Some(mark)).await;
+        sleep(Duration::from_millis(20)).await;
+    }
 }
 
 async fn run_transactions(topic: &Topic) -> FutureProducer {

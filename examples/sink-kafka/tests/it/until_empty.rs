@@ -11,9 +11,6 @@ use dispatch_api::consume::{
     Consumer, ConsumerHealth, ConsumerSettings, Observer, Received, Settlement, Stop, Subscription,
 };
 use futures_util::future::join_all;
-use rdkafka::ClientConfig;
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
 use tokio::sync::watch;
@@ -21,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::consuming::{max, put};
 use crate::rejections::source;
-use crate::support::{Cluster, TOPIC};
+use crate::support::Cluster;
 use crate::wait::{HANG_TIMEOUT, until};
 
 const BACKLOG: usize = 200;
@@ -32,7 +29,6 @@ const FOREIGN: (&str, &str) = ("dispatch_redelivery", "count=2;group=clerks");
 enum Input {
     SlowFetches,
     ForeignCopiesAndSlowCommits,
-    EndlessForeignCopies,
     LateRecord,
     Retry,
     PausedPartition,
@@ -56,22 +52,6 @@ fn delay_fetches(cluster: &Cluster, count: usize) {
     cluster.mock.request_errors(RDKafkaApiKey::Fetch, &errors);
 }
 
-/// Produces so often that no fetch finds the partition at its end.
-async fn produce_foreign_copies(cluster: &Cluster) {
-    let producer: FutureProducer = ClientConfig::new()
-        .set("bootstrap.servers", cluster.mock.bootstrap_servers())
-        .create()
-        .unwrap();
-    loop {
-        let (key, value) = (FOREIGN.0, Some(FOREIGN.1));
-        let headers = OwnedHeaders::new().insert(Header { key, value });
-        let record = FutureRecord::to(TOPIC).key("k").payload("copy");
-        let sent = producer.send(record.headers(headers), HANG_TIMEOUT).await;
-        sent.unwrap();
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Stores the backlog, and returns a subscription that has joined its group.
 async fn prepare(input: Input, cluster: &Cluster) -> Arc<dyn Subscription> {
     let mut options = json!({"timeout_ms": 60_000, "properties": {}});
@@ -90,7 +70,7 @@ async fn prepare(input: Input, cluster: &Cluster) -> Arc<dyn Subscription> {
             });
         }
         Input::StartAtEnd => options["start"] = "latest".into(),
-        Input::EndlessForeignCopies | Input::LateRecord | Input::Retry => {}
+        Input::LateRecord | Input::Retry => {}
     }
     put(cluster, &[(&b"k"[..], &[0; 100][..]); BACKLOG], &[]);
 
@@ -127,7 +107,6 @@ async fn run(input: Input) -> (usize, bool) {
 
     let meanwhile = async {
         match input {
-            Input::EndlessForeignCopies => produce_foreign_copies(&cluster).await,
             Input::LateRecord => {
                 drop(progress.wait_for(|ids| !ids.is_empty()).await);
                 put(&cluster, &[(b"d", b"late")], &[]);
@@ -167,7 +146,6 @@ async fn a_batch_run_handles_the_whole_backlog_stays_healthy_and_ends() {
     let rows = [
         (Input::SlowFetches, 200),
         (Input::ForeignCopiesAndSlowCommits, 200),
-        (Input::EndlessForeignCopies, 200),
         (Input::LateRecord, 201),
         (Input::Retry, 200),
         (Input::PausedPartition, 200),
