@@ -29,8 +29,8 @@ const MAX_RECEIVED_IN_OUTAGE: u64 = 320;
 enum Input {
     WithoutCopies,
     WithCopies,
-    /// The consumer is stopped before the handler recovers.
-    EndlessWithoutCopies,
+    /// Without copies. The consumer is stopped before the handler recovers.
+    EndlessOutage,
 }
 
 #[derive(Default)]
@@ -55,7 +55,7 @@ async fn run(input: Input) -> (usize, bool) {
         }
     };
 
-    let is_endless = input == Input::EndlessWithoutCopies;
+    let is_endless = input == Input::EndlessOutage;
     let (calls, stop) = (Arc::new(watch::Sender::new(Calls::default())), Stop::new());
     let mut progress = calls.subscribe();
     let handler = move |received: Received| {
@@ -92,7 +92,7 @@ async fn a_held_record_blocks_its_key_unless_its_retry_is_a_copy() {
     let rows = [
         (Input::WithoutCopies, (600, false)),
         (Input::WithCopies, (600, true)),
-        (Input::EndlessWithoutCopies, (0, false)),
+        (Input::EndlessOutage, (0, false)),
     ];
 
     let found = join_all(rows.map(async |(input, _)| (input, run(input).await))).await;
