@@ -1,15 +1,14 @@
 //! Tests the pulls that follow a lost connection. After a reset they must stay large, but beside an
 //! unreadable message, large pulls would use up the attempts of good messages.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::iter::zip;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::{SourceExt as _, Subscription};
-use futures_util::future::{join_all, select_all};
+use futures_util::future::join_all;
+use tokio::time::sleep;
 
 use crate::consuming::{at_most, create_dead_stream, next, publish, source};
 use crate::support::server::NatsServer;
@@ -19,6 +18,9 @@ use crate::wait::until;
 
 /// The number of good messages that follow each fault.
 const MESSAGES: usize = 50;
+
+/// The number of lost connections after which the remaining messages count as stuck.
+const MAX_LOSSES: usize = 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -35,17 +37,14 @@ struct Input {
     ack_wait_ms: u64,
 }
 
-/// The attempt in which each message was first received, by its id.
-type Attempts = RefCell<BTreeMap<String, u32>>;
-
 #[tokio::test]
 #[ignore = "needs nats-server"]
 async fn a_reset_does_not_shrink_pulls_and_an_unreadable_message_dead_letters_no_other() {
     let table = [
         (Fault::Resets(1), 1, 2, 600_000),
         (Fault::Resets(3), 1, 2, 600_000),
-        (Fault::UnreadableHeader, 1, 2, 4_000),
-        (Fault::UnreadableHeader, 3, 5, 2_000),
+        (Fault::UnreadableHeader, 1, 2, 2_000),
+        (Fault::UnreadableHeader, 3, 5, 1_000),
     ];
 
     // Starting a server blocks the thread, which the rows share.
@@ -99,24 +98,15 @@ async fn holds(input: Input, server: &NatsServer) -> bool {
             publish_unreadable(server).await;
             publish_backlog(server).await;
 
-            let attempts = Attempts::default();
-            let working = workers.iter().map(|it| Box::pin(work(it, &attempts)));
-            let mut dead_letters = 0;
-            let ended = until(
-                "each good message is handled or dead-lettered",
-                async || {
-                    dead_letters = dead.info().await.unwrap().state.messages as usize;
-                    attempts.borrow().len() + dead_letters >= MESSAGES
-                },
-            );
-            tokio::select! {
-                _ = select_all(working) => {}
-                () = ended => {}
-            }
+            let backoff = Duration::from_millis(input.ack_wait_ms + 250);
+            let attempts = first_attempts(&workers, backoff).await;
 
-            let latest = attempts.borrow().values().max().copied();
-            println!("{input:?}: {dead_letters} dead letters, latest attempt {latest:?}");
-            dead_letters == 0
+            let (handled, latest) = (attempts.len(), attempts.values().max());
+            let dead_letters = dead.info().await.unwrap().state.messages;
+            println!(
+                "{input:?}: {handled} handled by attempt {latest:?}, {dead_letters} dead letters"
+            );
+            handled == MESSAGES
         }
     }
 }
@@ -164,14 +154,28 @@ async fn publish_backlog(server: &NatsServer) {
     }
 }
 
-/// Acknowledges every message before the next receive, and ignores lost connections.
-async fn work(worker: &Arc<dyn Subscription>, attempts: &Attempts) -> Infallible {
-    loop {
-        for delivery in worker.receive(at_most(64)).await.unwrap_or_default() {
-            let id = delivery.received().id().to_owned();
-            let attempt = delivery.received().redelivery_count().unwrap();
-            attempts.borrow_mut().entry(id).or_insert(attempt);
-            drop(delivery.ack().await);
+/// Acknowledges the good messages, and returns the attempt in which each id was first received.
+///
+/// After each loss, the next worker takes over. This is the worst case if `backoff` exceeds the ack
+/// wait, because all lost messages are then due for that worker's first pull.
+async fn first_attempts(
+    workers: &[Arc<dyn Subscription>],
+    backoff: Duration,
+) -> BTreeMap<String, u32> {
+    let mut attempts = BTreeMap::new();
+    for worker in workers.iter().cycle().take(MAX_LOSSES) {
+        while let Ok(deliveries) = worker.receive(at_most(64)).await {
+            for delivery in deliveries {
+                let received = delivery.received();
+                let first = attempts.entry(received.id().to_owned());
+                first.or_insert(received.redelivery_count().unwrap());
+                drop(delivery.ack().await);
+            }
+            if attempts.len() == MESSAGES {
+                return attempts;
+            }
         }
+        sleep(backoff).await;
     }
+    attempts
 }
