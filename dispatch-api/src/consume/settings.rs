@@ -27,8 +27,9 @@ pub struct ConsumerSettings {
     ///
     /// The source counts as empty when two receives in a row return nothing, and began after the
     /// last settlement and after this run's retry delays of up to a minute had elapsed. Each
-    /// receive [waits](super::Subscription::limit_wait) for at most two seconds. The consumer also
-    /// waits for the deliveries that its circuit breaker holds.
+    /// receive [waits](super::Subscription::limit_wait) for at most two seconds, or longer if the
+    /// source knows that a backlog remains, as on Kafka. The consumer also waits for the deliveries
+    /// that its circuit breaker holds.
     /// Delayed messages, those that other consumers hold and, rarely, visible ones can remain.
     ///
     /// Failed receives are retried without a limit, so also give a scheduled job a deadline.
