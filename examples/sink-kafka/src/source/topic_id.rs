@@ -52,7 +52,9 @@ pub(super) struct TopicIds {
     previous: Option<Arc<str>>,
     /// The highest leader epoch of each partition of the current topic.
     epochs: BTreeMap<i32, i32>,
-    /// The same for deleted topics, until the partition's new epoch is known.
+    /// The topic's latest number of partitions, which is zero while it is missing.
+    partition_count: Option<i32>,
+    /// The highest epochs of deleted topics, until the partition's new epoch is known.
     deleted_epochs: BTreeMap<i32, i32>,
     /// Whether a partition has a lower leader epoch than in a deleted topic. librdkafka keeps the
     /// higher one, and the brokers then reject its fetches without any error being reported.
@@ -77,9 +79,19 @@ impl TopicIds {
         self.previous.is_some()
     }
 
-    /// The client forgets the epochs of the partitions that it has seen disappear.
     pub(super) fn set_partition_count(&mut self, count: i32) {
-        self.epochs.retain(|partition, _| *partition < count);
+        self.partition_count = Some(count);
+        self.forget_epochs();
+    }
+
+    /// The client forgets the epoch of a partition that it has seen disappear, unless that partition
+    /// is still assigned.
+    fn forget_epochs(&mut self) {
+        self.epochs.retain(|partition, _| {
+            self.partition_count.is_none_or(|count| *partition < count)
+                || self.unread.contains(partition)
+                || self.positions.contains_key(partition)
+        });
     }
 
     pub(super) fn set_epoch(&mut self, partition: i32, epoch: i32) {
@@ -98,6 +110,7 @@ impl TopicIds {
     pub(super) fn revoked(&mut self, partition: i32) {
         self.unread.remove(&partition);
         self.positions.remove(&partition);
+        self.forget_epochs();
     }
 
     pub(super) fn unread(&self) -> &BTreeSet<i32> {
@@ -172,18 +185,23 @@ mod tests {
 
     #[test]
     fn only_a_lower_epoch_in_a_new_topic_needs_a_new_client() {
-        for (partitions_meanwhile, id, epoch, expected) in [
-            (1, "new", 0, true),
-            (1, "new", 2, false),
-            (1, "new", -1, false),
-            (0, "new", 0, false),
+        for (partitions_meanwhile, is_revoked, id, epoch, expected) in [
+            (1, true, "new", 0, true),
+            (1, false, "new", 2, false),
+            (1, false, "new", -1, false),
+            (0, true, "new", 0, false),
+            (0, false, "new", 0, true),
             // A broker's metadata can lag.
-            (1, "old", 0, false),
+            (1, false, "old", 0, false),
         ] {
             let mut ids = TopicIds::default();
             ids.set_current("old");
             ids.set_epoch(0, 2);
+            ids.assigned(BTreeSet::from([0]));
             ids.set_partition_count(partitions_meanwhile);
+            if is_revoked {
+                ids.revoked(0);
+            }
 
             ids.set_current(id);
             ids.set_epoch(0, epoch);
