@@ -62,7 +62,7 @@ impl Retries {
         Self::InPlace
     }
 
-    fn writes_to(&self, topic: &str) -> bool {
+    pub(super) fn writes_to(&self, topic: &str) -> bool {
         match self {
             // The brokers are not compared, because a cluster has many addresses.
             Self::Sink(sink) => sink

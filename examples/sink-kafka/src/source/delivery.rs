@@ -84,7 +84,18 @@ impl KafkaDelivery {
         };
 
         match copied {
-            Ok(()) => self.commit(true).await,
+            Ok(()) => {
+                // The copy lies behind the reported end, and a quota can delay its fetch.
+                let topic = &shared.settings.client.topic;
+                if shared.retries.iter().any(|it| it.writes_to(topic)) {
+                    shared
+                        .context
+                        .offsets()
+                        .at_end
+                        .remove(&self.place.partition);
+                }
+                self.commit(true).await
+            }
             Err(error) if error.code() == "NotRepeatable" => Err(error.into()),
             Err(error) => {
                 // If the partition is lost, its new owner redelivers the record.

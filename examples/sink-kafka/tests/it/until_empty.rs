@@ -2,7 +2,7 @@
 //! broker.
 
 use std::collections::BTreeSet;
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,6 +31,7 @@ enum Input {
     ForeignCopiesAndSlowCommits,
     LateRecord,
     Retry,
+    LastRetryAndSlowFetches,
     PausedPartition,
     Rebalance,
     StartAtEnd,
@@ -70,7 +71,7 @@ async fn prepare(input: Input, cluster: &Cluster) -> Arc<dyn Subscription> {
             });
         }
         Input::StartAtEnd => options["start"] = "latest".into(),
-        Input::LateRecord | Input::Retry => {}
+        Input::LateRecord | Input::Retry | Input::LastRetryAndSlowFetches => {}
     }
     put(cluster, &[(&b"k"[..], &[0; 100][..]); BACKLOG], &[]);
 
@@ -93,12 +94,24 @@ async fn run(input: Input) -> (usize, bool) {
 
     let (acked, mut progress) = watch::channel(BTreeSet::new());
     let must_fail = Arc::new(AtomicBool::new(input == Input::Retry));
+    let (are_fetches_slow, _) = watch::channel(false);
+    let slow_fetches = are_fetches_slow.clone();
     let handler = move |received: Received| {
-        if must_fail.swap(false, Ordering::Relaxed) {
-            return ready(Settlement::RetryAfter(Duration::from_secs(1)));
+        let (acked, must_fail) = (acked.clone(), Arc::clone(&must_fail));
+        let mut slow_fetches = slow_fetches.subscribe();
+        async move {
+            if must_fail.swap(false, Ordering::Relaxed) {
+                return Settlement::RetryAfter(Duration::from_secs(1));
+            }
+            let is_last = acked.borrow().len() == BACKLOG - 1;
+            if input == Input::LastRetryAndSlowFetches && is_last && !*slow_fetches.borrow() {
+                drop(slow_fetches.wait_for(|it| *it).await);
+                return Settlement::Retry;
+            }
+
+            acked.send_modify(|ids| _ = ids.insert(received.id().to_owned()));
+            Settlement::Ack
         }
-        acked.send_modify(|ids| _ = ids.insert(received.id().to_owned()));
-        ready(Settlement::Ack)
     };
     let mut settings = ConsumerSettings::default();
     settings.until_empty = true;
@@ -117,6 +130,14 @@ async fn run(input: Input) -> (usize, bool) {
                 cluster
                     .mock
                     .request_errors(RDKafkaApiKey::Heartbeat, &errors);
+            }
+            Input::LastRetryAndSlowFetches => {
+                // The pauses let the client report the end, and finish its open fetch.
+                drop(progress.wait_for(|ids| ids.len() == BACKLOG - 1).await);
+                sleep(Duration::from_secs(1)).await;
+                delay_fetches(&cluster, 16);
+                sleep(Duration::from_secs(1)).await;
+                are_fetches_slow.send_replace(true);
             }
             Input::StopWithoutFetches => {
                 sleep(Duration::from_secs(1)).await;
@@ -148,6 +169,7 @@ async fn a_batch_run_handles_the_whole_backlog_stays_healthy_and_ends() {
         (Input::ForeignCopiesAndSlowCommits, 200),
         (Input::LateRecord, 201),
         (Input::Retry, 200),
+        (Input::LastRetryAndSlowFetches, 200),
         (Input::PausedPartition, 200),
         (Input::Rebalance, 200),
         (Input::StartAtEnd, 0),
