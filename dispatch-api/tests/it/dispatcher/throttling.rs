@@ -8,7 +8,7 @@ use dispatch_api::routes::DeliveryOptions;
 use dispatch_api::{Outcome, SinkError};
 use tokio::time::sleep;
 
-use crate::support::{Call, SECOND, Scripted, hook, named, outbox, start, stored, table};
+use crate::support::{Call, SECOND, Scripted, busy, hook, named, outbox, start, stored, table};
 
 /// The number of the first hook that arrives after the backlog.
 const FIRST_NEW: u64 = 1_000;
@@ -23,11 +23,13 @@ enum Throttles {
     Above(usize),
     /// Like `Above`, and also the first attempt of every hook of the backlog.
     FirstAttemptsAndAbove(usize),
+    /// Every retry in the first minute. Every third first attempt fails with another error.
+    Retries,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    /// The median wait of the new hooks is at most this number of seconds.
+    /// Every new hook is delivered, after a median wait of at most this number of seconds.
     NewHooksWait(u64),
     /// Every hook is delivered, and at most this number of requests ignore a `Retry-After`.
     EarlyRequests(usize),
@@ -44,9 +46,21 @@ struct Case {
     expected: Expected,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Response {
+    Stored,
+    Busy,
+    Throttled,
+}
+
 struct Request {
     call: Call,
-    is_throttled: bool,
+    response: Response,
+}
+
+fn calls_with(response: Response, requests: &[Request]) -> impl Iterator<Item = &Call> {
+    let matching = requests.iter().filter(move |it| it.response == response);
+    matching.map(|it| &it.call)
 }
 
 /// Varies between hooks, so that the requests do not run in lockstep.
@@ -55,16 +69,24 @@ fn latency(call: &Call) -> Duration {
 }
 
 impl Case {
-    fn is_throttled(self, call: &Call, earlier: &[Request]) -> bool {
-        let latest = earlier.iter().rev();
-        let this_second = latest.take_while(|it| it.call.at.as_secs() == call.at.as_secs());
-        let accepted = this_second.filter(|it| !it.is_throttled).count();
+    fn respond(self, call: &Call, earlier: &[Request]) -> Response {
+        let second = call.at.as_secs();
+        let this_second = &earlier[earlier.partition_point(|it| it.call.at.as_secs() < second)..];
+        let accepted = calls_with(Response::Stored, this_second).count();
 
-        let is_backlog = call.number < FIRST_NEW;
-        match self.throttles {
+        let (is_backlog, is_first) = (call.number < FIRST_NEW, call.attempt == 1);
+        let is_throttled = match self.throttles {
             Throttles::Backlog => is_backlog,
-            Throttles::FirstAttemptsAndAbove(_) if is_backlog && call.attempt == 1 => true,
+            Throttles::FirstAttemptsAndAbove(_) if is_backlog && is_first => true,
             Throttles::Above(limit) | Throttles::FirstAttemptsAndAbove(limit) => accepted >= limit,
+            Throttles::Retries if is_first && call.number.is_multiple_of(3) => {
+                return Response::Busy;
+            }
+            Throttles::Retries => !is_first && second < 60,
+        };
+        match is_throttled {
+            true => Response::Throttled,
+            false => Response::Stored,
         }
     }
 
@@ -81,22 +103,20 @@ impl Case {
         let recorded = Arc::clone(&requests);
         let sink = Scripted::new(move |call| {
             let requests = &mut *recorded.lock().unwrap();
-            let is_throttled = self.is_throttled(call, requests);
+            let response = self.respond(call, requests);
             requests.push(Request {
                 call: call.clone(),
-                is_throttled,
+                response,
             });
 
             let delay = self.retry_after_secs * SECOND;
             let throttle = SinkError::retry_after(delay, Outcome::NotStored, "Throttled", "");
-            (
-                latency(call),
-                if is_throttled {
-                    Err(throttle)
-                } else {
-                    stored()
-                },
-            )
+            let result = match response {
+                Response::Stored => stored(),
+                Response::Busy => busy(),
+                Response::Throttled => Err(throttle),
+            };
+            (latency(call), result)
         });
 
         let mut options = DeliveryOptions::default();
@@ -115,23 +135,23 @@ impl Case {
         std::mem::take(&mut *requests.lock().unwrap())
     }
 
-    /// A hook that was never delivered has waited until the end.
-    fn median_wait_of_new_hooks(self, requests: &[Request]) -> Duration {
+    /// Returns the waits of the delivered hooks, in ascending order.
+    fn waits(self, requests: &[Request]) -> Vec<Duration> {
         let arrivals = self.arrivals();
-        let mut waits = Vec::from_iter(arrivals.iter().map(|at| 2 * TRAFFIC - *at));
-        for request in requests.iter().filter(|it| !it.is_throttled) {
-            let index = (request.call.number - FIRST_NEW) as usize;
-            waits[index] = request.call.at - arrivals[index];
-        }
+        let wait = |call: &Call| match call.number.checked_sub(FIRST_NEW) {
+            Some(index) => call.at - arrivals[index as usize],
+            None => call.at,
+        };
 
+        let mut waits = Vec::from_iter(calls_with(Response::Stored, requests).map(wait));
         waits.sort();
-        waits[waits.len() / 2]
+        waits
     }
 
     /// Counts the requests that began after a throttle's response, and before the end of its delay.
     fn early_requests(self, requests: &[Request]) -> usize {
-        let throttled = requests.iter().filter(|it| it.is_throttled);
-        let mut responses = Vec::from_iter(throttled.map(|it| it.call.at + latency(&it.call)));
+        let throttled = calls_with(Response::Throttled, requests);
+        let mut responses = Vec::from_iter(throttled.map(|call| call.at + latency(call)));
         responses.sort();
 
         let is_early = |request: &&Request| {
@@ -146,7 +166,7 @@ impl Case {
 #[tokio::test(start_paused = true)]
 async fn throttled_hooks_do_not_pause_their_tenant_but_a_rate_limit_does() {
     use Expected::{EarlyRequests, NewHooksWait};
-    use Throttles::{Above, Backlog, FirstAttemptsAndAbove};
+    use Throttles::{Above, Backlog, FirstAttemptsAndAbove, Retries};
 
     let mut missed = Vec::new();
     for (throttles, retry_after_secs, concurrency, backlog, interval_secs, expected) in [
@@ -161,6 +181,8 @@ async fn throttled_hooks_do_not_pause_their_tenant_but_a_rate_limit_does() {
         // New hooks that succeed among the retries make the limit look like one of single hooks.
         (Above(5), 5, 4, 300, Some(2), EarlyRequests(15)),
         (Above(1), 1, 8, 100, Some(2), EarlyRequests(15)),
+        // However many first attempts have succeeded before.
+        (Retries, 60, 4, 600, None, EarlyRequests(35)),
     ] {
         let case = Case {
             throttles,
@@ -173,21 +195,13 @@ async fn throttled_hooks_do_not_pause_their_tenant_but_a_rate_limit_does() {
 
         let requests = case.run().await;
 
+        let (waits, early) = (case.waits(&requests), case.early_requests(&requests));
+        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        println!("{case:?}: waits of {median:.0?} and up to {longest:.0?}, {early} early requests");
+        let new_hooks = case.arrivals().len();
         let is_met = match case.expected {
-            NewHooksWait(seconds) => {
-                let wait = case.median_wait_of_new_hooks(&requests);
-                println!("{case:?}: new hooks waited for {wait:?}");
-                wait.as_secs() <= seconds
-            }
-            EarlyRequests(limit) => {
-                let early = case.early_requests(&requests);
-                let delivered = requests.iter().filter(|it| !it.is_throttled).count();
-                println!(
-                    "{case:?}: {early} of {} requests were early",
-                    requests.len()
-                );
-                early <= limit && delivered == backlog as usize + case.arrivals().len()
-            }
+            NewHooksWait(seconds) => waits.len() == new_hooks && median.as_secs() <= seconds,
+            EarlyRequests(limit) => waits.len() == new_hooks + backlog as usize && early <= limit,
         };
         missed.extend((!is_met).then_some(case));
     }
