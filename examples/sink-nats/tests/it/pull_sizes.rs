@@ -37,6 +37,12 @@ const SLOW_LINK: Traffic = Traffic {
 
 type Check = fn(&Figures) -> bool;
 
+/// Whether the server loses an attempt if a redelivery happens to become due as a pull expires.
+async fn can_lose_attempts(server: &NatsServer) -> bool {
+    let client = async_nats::connect(server.address()).await.unwrap();
+    client.server_info().version.starts_with("2.9.")
+}
+
 #[tokio::test]
 #[ignore = "needs nats-server"]
 async fn pulls_neither_hold_messages_nor_cost_attempts_order_or_round_trips() {
@@ -107,7 +113,8 @@ async fn pulls_neither_hold_messages_nor_cost_attempts_order_or_round_trips() {
     let rows = zip(table, &servers).map(async |((rule, traffic, holds), server)| {
         let figures = soon(traffic.run(server)).await;
         println!("{rule}: {figures}");
-        (!holds(&figures)).then_some(rule)
+        let keeps_attempts = figures.lost_attempts() == 0 || can_lose_attempts(server).await;
+        (!(holds(&figures) && keeps_attempts)).then_some(rule)
     });
 
     let broken: Vec<_> = join_all(rows).await.into_iter().flatten().collect();
@@ -199,8 +206,7 @@ async fn a_short_pull_follows_several_new_messages_unless_it_can_lose_an_attempt
     let before = tap.pulls().len();
     subscription.receive(at_most(10)).await.unwrap();
 
-    let client = async_nats::connect(server.address()).await.unwrap();
-    let expected = match client.server_info().version.starts_with("2.9.") {
+    let expected = match can_lose_attempts(&server).await {
         true => (1, 900),
         false => (10, 50),
     };

@@ -215,7 +215,7 @@ impl Figures {
     }
 
     /// Counts the gaps in the attempts that the handlers saw.
-    fn lost_attempts(&self) -> usize {
+    pub(crate) fn lost_attempts(&self) -> usize {
         let seen: BTreeSet<_> = self
             .calls
             .iter()
