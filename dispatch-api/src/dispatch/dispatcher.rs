@@ -28,9 +28,9 @@ use crate::support::stop::Stop;
 /// - Five consecutive failures of distinct hooks open the circuit breaker of their tenant at that
 ///   sink. Deliveries then stay in the outbox. Probes follow after 1 second, and up to 1 minute
 ///   apart in a long outage.
-/// - A throttle pauses its tenant at that sink for the requested time. Hooks that keep being throttled
-///   while the tenant's new hooks succeed are retried without pausing the others, unless the sink
-///   keeps order. A tenant with few new hooks can still be paused by them.
+/// - A throttle pauses its tenant at that sink for the requested time. If a few hooks keep being
+///   throttled while the tenant's new hooks succeed, only their first attempts pause the others.
+///   Their retries can do so too if the tenant has few new hooks, or the sink keeps order.
 /// - When five tenants in a row fail or are throttled, the breaker of the whole sink opens. Each
 ///   other tenant then gets one request, and the first success closes the breaker.
 /// - Tenants that are slow or hang get a limited share of the request slots and of the claims.

@@ -151,7 +151,7 @@
 //!
 //! | Code | Class | Cause or action |
 //! |---|---|---|
-//! | `UnknownTopic`, `TopicAuthorizationFailed`, `GroupAuthorizationFailed` | config | Create the topic, and allow the user to read it with this group. |
+//! | `UnknownTopic`, `TopicAuthorizationFailed`, `GroupAuthorizationFailed` | config | Create the topic, and allow the user to read it with this group. If the error says that the topic was created again, open a new subscription. |
 //! | `IncompleteRedrive`, `MaxAttemptsOutOfRange`, `InvalidDeadLetter`, `DeadLetterMissing`, `DeadLetterIsSource` | config | Correct `max_attempts` and `dead_letter`. |
 //! | `NoRetrySink` | config | Set `out_retry`, which is required for retries and for `max_attempts` above 1. |
 //! | `ClaimCheckMissing` | config | Configure the claim check. |
