@@ -10,6 +10,7 @@ export const session = {
   get: (key) => sessionStorage.getItem(`${ADMIN_URL} ${key}`),
   /** @type {(key: 'token' | 'tenant', value: string) => void} */
   set: (key, value) => sessionStorage.setItem(`${ADMIN_URL} ${key}`, value),
+  clear: () => ['token', 'tenant'].forEach((key) => sessionStorage.removeItem(`${ADMIN_URL} ${key}`)),
 };
 
 /** @type {{ scopes: string[] | null, tenants: string[] | null }} */

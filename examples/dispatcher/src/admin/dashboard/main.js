@@ -127,7 +127,7 @@ function switchTenant(name) {
 
 function drawAccount() {
   const signOut = () => {
-    sessionStorage.clear();
+    session.clear();
     location.reload();
   };
   const onchange = ({ target }) => {
