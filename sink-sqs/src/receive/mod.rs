@@ -103,6 +103,9 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// 12 hours. If it cannot extend the timeout, [`Lease::lost`](dispatch_api::consume::Lease)
 /// returns, and any settlement other than an ack fails with `Lost`.
 ///
+/// Messages that are due together are extended with `ChangeMessageVisibilityBatch`. With an emulator
+/// that lacks this action, set `visibility_ms` above the time that your handler takes.
+///
 /// # Dead-letter queues
 ///
 /// By default, the queue's own redrive policy applies. The subscription reads the policy when it
