@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | Plugin author | Send one message | [`Publish`], [`Guarantees`], [`Description`] |
 //! | | Read options | [`read_options`], [`Problems`], [`inline_limit`], [`Template`] |
-//! | | Keep connections | [`Pool`], [`PerRuntime`], [`PerRuntimeClient`], [`RuntimeThread`] |
+//! | | Keep connections | [`Pool`], [`PerRuntime`], [`PerRuntimeClient`], [`HostServices::shared_thread`] |
 //! | | Explain the result of a check | [`Diagnosis`], [`CheckStatus`] |
 //! | | Register the plugin | [`SinkPlugin`], [`register_sink!`](crate::register_sink) |
 //! | | Implement [`Sink`](crate::Sink) directly | [`SinkCore`], [`WithFormat`], [`batch`](crate::batch) |
@@ -26,6 +26,7 @@ mod restrictions;
 pub(crate) mod runtime_thread;
 pub(crate) mod schema;
 pub(crate) mod services;
+mod shared_threads;
 mod sink_core;
 mod template;
 

@@ -18,7 +18,9 @@ use crate::contract::error::{Outcome, SinkError};
 /// A single-threaded Tokio runtime on its own thread, which starts on first use.
 ///
 /// Use it for work that must continue while the caller's runtime is idle or gone, such as extending
-/// leases or driving a connection that several runtimes share.
+/// leases or driving a connection that several runtimes share. A plugin should take it from
+/// [`HostServices::shared_thread`](super::HostServices::shared_thread), because a thread for each
+/// sink or subscription would not scale to many tenants.
 ///
 /// Dropping it ends the thread and its tasks, without waiting for them. Its clock cannot be paused.
 #[derive(Debug)]

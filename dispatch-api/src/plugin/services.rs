@@ -1,5 +1,5 @@
 //! The services that a host provides to its plugins: clock, randomness, environment, claim check
-//! and shared connections.
+//! and shared connections and threads.
 
 use std::any::{Any, TypeId};
 use std::collections::{HashMap, HashSet};
@@ -15,6 +15,8 @@ use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 use crate::contract::retry::Draw;
 use crate::plugin::restrictions::Restrictions;
+use crate::plugin::runtime_thread::RuntimeThread;
+use crate::plugin::shared_threads::SharedThreads;
 use crate::support::encoding::Fingerprint;
 
 /// The default number of deliveries that a host runs at once for a sink that has no limit of its
@@ -50,6 +52,7 @@ pub struct HostServices {
     entropy: Arc<Mutex<fastrand::Rng>>,
     environment: Arc<Environment>,
     pool: Arc<Pool>,
+    threads: Arc<SharedThreads>,
     lease: Arc<Mutex<Option<Lease>>>,
     restrictions: Option<Arc<Restrictions>>,
     destination_labels: Arc<Mutex<HashSet<Arc<str>>>>,
@@ -98,6 +101,7 @@ impl HostServices {
             entropy: Arc::new(Mutex::new(fastrand::Rng::new())),
             environment: Arc::new(|name| std::env::var(name).ok()),
             pool: Arc::default(),
+            threads: Arc::default(),
             lease: Arc::default(),
             restrictions: None,
             destination_labels: Arc::default(),
@@ -323,11 +327,42 @@ impl HostServices {
         &self.pool
     }
 
+    /// Returns one of the host's background threads, for work that must continue while the caller's
+    /// runtime is idle or gone. Keep it for the life of a connection or subscription.
+    ///
+    /// A host has about one such thread per core, and at least two, however many sinks and
+    /// subscriptions it has. Each call returns the thread with the fewest references. A thread
+    /// starts on first use, and ends when its last reference is dropped.
+    ///
+    /// The thread also serves other tenants, so its users have two duties:
+    ///
+    /// - Never block it. Use [`tokio::task::spawn_blocking`] for files and blocking clients.
+    /// - End the tasks that you spawn on it when their owner is dropped, because the thread may
+    ///   continue.
+    ///
+    /// ```
+    /// # use dispatch_api::{SinkError, plugin::HostServices};
+    /// # #[tokio::main] async fn main() -> Result<(), SinkError> {
+    /// # let services = HostServices::new();
+    /// let thread = services.shared_thread();
+    ///
+    /// // Dropping the set aborts its tasks.
+    /// let mut tasks = tokio::task::JoinSet::new();
+    /// tasks.spawn_on(async { /* Drive the connection. */ }, thread.handle()?);
+    ///
+    /// thread.run(async { /* Make a request. */ Ok(()) }).await
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn shared_thread(&self) -> Arc<RuntimeThread> {
+        self.threads.least_used()
+    }
+
     pub(crate) fn id(&self) -> ServicesId {
         fn address<T: ?Sized>(part: &Arc<T>) -> usize {
             Arc::as_ptr(part).addr()
         }
-        // The pattern is exhaustive, so that a new service is not forgotten. `lease` and
+        // The pattern is exhaustive, so that a new service is not forgotten. `threads`, `lease` and
         // `destination_labels` are always created together with the pool, so the pool's address
         // identifies them too.
         let Self {
@@ -342,6 +377,7 @@ impl HostServices {
             pool,
             restrictions,
             extensions,
+            threads: _,
             lease: _,
             destination_labels: _,
         } = self;
