@@ -90,8 +90,7 @@ impl HandshakeErrors {
         }
     }
 
-    /// Checks that a topic exists. `fetch` must request the metadata of all topics, because a
-    /// request that names a topic could create it.
+    /// Checks that a topic exists. `fetch` blocks, and must not create the topic.
     ///
     /// # Errors
     ///
@@ -102,12 +101,26 @@ impl HandshakeErrors {
         topic: &str,
         fetch: impl FnOnce() -> KafkaResult<Metadata> + Send + 'static,
     ) -> Result<(), SinkError> {
-        let metadata = match tokio::task::spawn_blocking(fetch).await {
-            Ok(fetched) => fetched.map_err(|error| self.no_response(topic, Some(error)))?,
+        match tokio::task::spawn_blocking(fetch).await {
+            Ok(fetched) => self.with_topic(topic, fetched).map(drop),
             // The runtime is shutting down.
-            Err(_) => return Err(errors::not_connected(None)),
-        };
+            Err(_) => Err(errors::not_connected(None)),
+        }
+    }
+
+    /// Returns the fetched metadata if it shows that the topic exists.
+    ///
+    /// # Errors
+    ///
+    /// See [`HandshakeErrors::find_topic`].
+    pub(crate) fn with_topic(
+        &self,
+        topic: &str,
+        fetched: KafkaResult<Metadata>,
+    ) -> Result<Metadata, SinkError> {
+        let metadata = fetched.map_err(|error| self.no_response(topic, Some(error)))?;
         self.clear();
+
         let mut known = metadata.topics().iter();
         let fault = match known.find(|known| known.name() == topic) {
             Some(found) => found.error().map(Code::from),
@@ -116,7 +129,7 @@ impl HandshakeErrors {
         match fault.filter(|code| errors::is_config(*code)) {
             Some(code) => Err(errors::failed(code, topic, false)),
             // The topic has no error, or only a temporary one such as a leader election.
-            None => Ok(()),
+            None => Ok(metadata),
         }
     }
 }

@@ -175,6 +175,17 @@ pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
     }
 }
 
+/// Returns the error for a record that waited too long to enter a working producer. Nothing was sent.
+pub(crate) fn overloaded(topic: &str) -> SinkError {
+    let text = format!(
+        "topic `{topic}`: the producer is busy with earlier records: raise timeout_ms, or send to \
+         fewer topics at once"
+    );
+    // The topic keeps its position in the line, so a growing backoff would only waste its turn.
+    let delay = Duration::from_secs(1);
+    SinkError::retry_after(delay, Outcome::NotStored, "QueueFull", text)
+}
+
 /// Returns the error for properties from which librdkafka cannot create a client. Nothing was sent.
 pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
     // librdkafka's message is discarded, because it may quote a secret value.

@@ -178,6 +178,16 @@ fn named_file<'v>(name: &str, value: &'v str) -> Option<&'v Path> {
     (is_path && !is_system_roots).then(|| Path::new(value.trim_start()))
 }
 
+/// Returns the contents of the file that a valid property names.
+pub(crate) fn read_named_file(name: &str, value: &str) -> Option<Zeroizing<Vec<u8>>> {
+    read_file(named_file(name, value)?)
+}
+
+fn read_file(path: &Path) -> Option<Zeroizing<Vec<u8>>> {
+    let read = || Zeroizing::new(fs::read(path).unwrap_or_default());
+    path.is_file().then(read)
+}
+
 /// Returns a fingerprint of the files that the properties name, so that a reload picks up a renewed
 /// certificate.
 pub(crate) fn files_fingerprint(options: &Value, services: &HostServices) -> Fingerprint {
@@ -189,8 +199,7 @@ pub(crate) fn files_fingerprint(options: &Value, services: &HostServices) -> Fin
                 .restrictions()
                 .is_none_or(|rules| rules.allows_path(path))
         })
-        .filter(|path| path.is_file())
-        .map(|path| Zeroizing::new(fs::read(path).unwrap_or_default()))
+        .filter_map(read_file)
         .collect();
     Fingerprint::of(contents.iter().map(|bytes| bytes.as_slice()))
 }

@@ -31,12 +31,13 @@ impl Retention {
 
     async fn request(client: &TopicClient, topic: &str) -> Option<Self> {
         let (config, timeout) = (client.connection(), client.timeout);
+        let name = topic.to_owned();
         let connecting = spawn_blocking(move || {
             let admin: AdminClient<_> = config
                 .create_with_context(HandshakeErrors::default())
                 .ok()?;
             // librdkafka would wait for the controller, although every broker knows the settings.
-            let metadata = admin.inner().fetch_metadata(None, timeout).ok()?;
+            let metadata = admin.inner().fetch_metadata(Some(&name), timeout).ok()?;
             let brokers = Vec::from_iter(metadata.brokers().iter().map(|it| it.id()));
             Some((Arc::new(Client::new(admin)), brokers))
         });

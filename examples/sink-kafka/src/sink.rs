@@ -59,7 +59,7 @@ impl Publish for KafkaPublisher {
         let max_message_bytes = usize::try_from(max).unwrap_or(usize::MAX);
         properties::require_delivery_reports(&client.properties, &mut problems);
         problems.into_result(Self {
-            writer: Writer::for_sink(&client, max_message_bytes),
+            writer: Writer::for_sink(&client, max_message_bytes, services),
             client,
             services: services.clone(),
             inline_max_bytes,

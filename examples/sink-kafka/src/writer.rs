@@ -1,22 +1,20 @@
 //! Stores records in a topic, so that none fails because of the others in its batch.
 
-use std::sync::Arc;
-
 use dispatch_api::SinkError;
-use dispatch_api::plugin::RateLimitedLog;
+use dispatch_api::plugin::{HostServices, RateLimitedLog};
 use rdkafka::ClientConfig;
 use rdkafka::producer::future_producer::Delivery;
 use tokio::time::Instant;
 
 use crate::client_config::TopicClient;
-use crate::producer::{Producers, Record};
+use crate::producer::{ProducerSet, Record, Settings, TopicProducer};
 
 /// The producers of one topic. Each connects on its first use.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    batched: Arc<Producers>,
+    batched: TopicProducer,
     /// Sends one record per batch.
-    alone: Arc<Producers>,
+    alone: TopicProducer,
     purpose: Purpose,
 }
 
@@ -28,22 +26,42 @@ enum Purpose {
     /// The original of a copy may have fitted only because its producer compressed it. Compression
     /// is the last resort, because other readers of the topic may lack the codec.
     Copies {
-        compressing: Option<Arc<Producers>>,
+        compressing: Option<TopicProducer>,
     },
 }
 
 impl Writer {
-    pub(crate) fn for_sink(client: &TopicClient, max_message_bytes: usize) -> Self {
-        let topic = client.topic.clone();
-        Self::new(
-            &client.topic,
-            client.producer(max_message_bytes),
-            Purpose::Sink { topic },
-        )
+    /// Creates the writer of a sink, which shares its producers with the host's other sinks.
+    pub(crate) fn for_sink(
+        client: &TopicClient,
+        max_message_bytes: usize,
+        services: &HostServices,
+    ) -> Self {
+        let TopicClient { topic, timeout, .. } = client;
+        let producer = |config| {
+            let timeout = *timeout;
+            let set = ProducerSet::shared(Settings { config, timeout }, services);
+            TopicProducer::new(topic, set)
+        };
+
+        let config = client.producer(max_message_bytes);
+        Self {
+            alone: producer(unbatched(&config)),
+            batched: producer(config),
+            purpose: Purpose::Sink {
+                topic: topic.clone(),
+            },
+        }
     }
 
-    /// Creates the writer of a source's retries or dead letters.
-    pub(crate) fn for_copies(topic: &str, client: &TopicClient) -> Self {
+    /// Creates the writer of a source's retries or dead letters, which has its own producers.
+    pub(crate) fn for_copies(topic: &str, client: &TopicClient, services: &HostServices) -> Self {
+        let producer = |config| {
+            let timeout = client.timeout;
+            let set = ProducerSet::private(Settings { config, timeout }, services);
+            TopicProducer::new(topic, set)
+        };
+
         let config = client.copy_producer();
         let codec = config
             .get("compression.type")
@@ -51,20 +69,16 @@ impl Writer {
         let compressing = codec.is_none().then(|| {
             let mut config = unbatched(&config);
             config.set("compression.type", "lz4");
-            Producers::new(topic, config)
+            producer(config)
         });
-        Self::new(topic, config, Purpose::Copies { compressing })
-    }
-
-    fn new(topic: &str, config: ClientConfig, purpose: Purpose) -> Self {
         Self {
-            alone: Producers::new(topic, unbatched(&config)),
-            batched: Producers::new(topic, config),
-            purpose,
+            alone: producer(unbatched(&config)),
+            batched: producer(config),
+            purpose: Purpose::Copies { compressing },
         }
     }
 
-    /// Stores a record like [`Producers::store`]. The brokers reject a whole batch for one bad
+    /// Stores a record like [`TopicProducer::store`]. The brokers reject a whole batch for one bad
     /// record, so a rejected record is resent by itself.
     pub(crate) async fn store(
         &self,
@@ -86,9 +100,9 @@ impl Writer {
             (
                 Err(error),
                 Purpose::Copies {
-                    compressing: Some(producers),
+                    compressing: Some(producer),
                 },
-            ) if is_too_large(&error) => producers.store(&record, deadline).await,
+            ) if is_too_large(&error) => producer.store(&record, deadline).await,
             (stored, _) => stored,
         }
     }

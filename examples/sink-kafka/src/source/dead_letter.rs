@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::SinkError;
 use dispatch_api::consume::{SourceError, SourceMeter, SubscriptionPlan};
-use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
+use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog};
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
@@ -43,6 +43,7 @@ impl DeadLetter {
         plan: &SubscriptionPlan,
         client: &TopicClient,
         can_retry: bool,
+        services: &HostServices,
     ) -> Result<Option<Self>, SourceError> {
         let Some((max_attempts, topic)) = plan.redrive()? else {
             return Ok(None);
@@ -69,7 +70,7 @@ impl DeadLetter {
                 return Ok(Some(Self {
                     max_attempts,
                     topic: topic.to_owned(),
-                    writer: Writer::for_copies(topic, client),
+                    writer: Writer::for_copies(topic, client, services),
                     timeout: client.timeout,
                     failures: RateLimitedLog::new(),
                     has_failed: AtomicBool::new(false),

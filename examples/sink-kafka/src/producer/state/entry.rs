@@ -1,0 +1,168 @@
+//! Gives a record to the client, or lets it wait.
+
+use std::sync::Arc;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::State;
+use super::topic::{TopicId, Waiting};
+use crate::errors;
+use crate::producer::backlog::Slot;
+use crate::producer::native::{NativeProducer, Rejected, Report, Ticket};
+use crate::producer::record::Record;
+use crate::producer::window::Admission;
+
+impl State {
+    /// Accepts a record. If it has to wait, returns its number.
+    pub(in crate::producer) fn submit(
+        &mut self,
+        id: TopicId,
+        record: &Record,
+        slot: Slot,
+        caller: oneshot::Sender<Report>,
+        deadline: Instant,
+    ) -> Option<u64> {
+        let (slot, caller) = match self.ready_client(id, record) {
+            Some(client) => {
+                // The task deals with a rejection, when it has repeated it.
+                let rejected = self.enter(id, &client, record, slot, caller).err()?;
+                (rejected.ticket.slot, rejected.ticket.caller)
+            }
+            None => (slot, caller),
+        };
+
+        let waiting = Waiting {
+            record: record.clone(),
+            slot,
+            caller,
+            since: Instant::now(),
+            deadline,
+            was_rejected: false,
+        };
+        let number = self.next_number();
+        self.topic(id).waiting.insert(number, waiting);
+        self.join_line(id);
+        Some(number)
+    }
+
+    /// Removes a record whose caller has left, unless it has entered the producer.
+    pub(in crate::producer) fn withdraw(&mut self, id: TopicId, number: u64) {
+        self.topic(id).waiting.remove(&number);
+    }
+
+    /// Ends a record's wait at its deadline. If it has not entered, its caller gets an error.
+    pub(in crate::producer) fn expire(&mut self, id: TopicId, number: Option<u64>) {
+        let Some(number) = number.filter(|it| self.topic(id).waiting.contains_key(it)) else {
+            self.topic(id).found = None;
+            return self.join_line(id);
+        };
+
+        self.fail_if_late(id, Instant::now());
+        // The caller's own deadline was short, which says nothing about the other records.
+        if let Some(waiting) = self.topic(id).waiting.remove(&number) {
+            waiting.fail(self.still_waiting(id, number));
+        }
+    }
+
+    /// Returns the client if the record need not wait.
+    fn ready_client(&self, id: TopicId, record: &Record) -> Option<Arc<NativeProducer>> {
+        let (client, topic) = (self.client.as_ref()?, &self.topics[&id]);
+        let partitions = topic.found?.partitions;
+        let has_turn = !self.is_shared()
+            || (self.line.is_empty() && self.window.has_room())
+            || (topic.turns).contains_key(&record.likely_partition(partitions));
+
+        let is_next = topic.waiting.is_empty() && !topic.is_held_back(client);
+        (has_turn && is_next).then(|| Arc::clone(client))
+    }
+
+    /// Gives a record to the client.
+    pub(super) fn enter(
+        &mut self,
+        id: TopicId,
+        client: &Arc<NativeProducer>,
+        record: &Record,
+        slot: Slot,
+        caller: oneshot::Sender<Report>,
+    ) -> Result<(), Rejected> {
+        let admission = self.take_turn(id, record);
+        let topic = self.topic(id);
+        let ticket = Ticket {
+            topic: id,
+            slot,
+            caller,
+            unreported: topic.unreported(client),
+            admission,
+        };
+
+        let sent = client.send(&topic.name, record, ticket);
+        match (&sent, admission) {
+            (Ok(()), _) => self.unreported += 1,
+            (Err(_), Some(admission)) => self.close_turn(id, admission),
+            (Err(_), None) => {}
+        }
+        sent
+    }
+
+    /// Adds a record to its partition's turn, or begins one. librdkafka batches such records.
+    fn take_turn(&mut self, id: TopicId, record: &Record) -> Option<Admission> {
+        if !self.is_shared() {
+            return None;
+        }
+        let topic = self.topics.get_mut(&id)?;
+        let (partition, at) = (
+            record.likely_partition(topic.found?.partitions),
+            Instant::now(),
+        );
+
+        let turn = topic.turns.entry(partition);
+        let turn = turn.and_modify(|turn| self.window.join(*turn));
+        let turn = *turn.or_insert_with(|| self.window.begin(1, at));
+        Some(Admission {
+            turn,
+            partition,
+            at,
+        })
+    }
+
+    pub(super) fn close_turn(&mut self, id: TopicId, admission: Admission) {
+        self.window.finish(admission.turn);
+        if let Some(topic) = self.topics.get_mut(&id)
+            && topic.turns.get(&admission.partition) == Some(&admission.turn)
+        {
+            topic.turns.remove(&admission.partition);
+        }
+    }
+
+    /// Fails a record that the client did not accept, unless a lookup or a new client may help.
+    pub(super) fn handle_rejection(
+        &mut self,
+        id: TopicId,
+        client: &NativeProducer,
+        number: u64,
+        mut waiting: Waiting,
+        code: Code,
+    ) {
+        let fatal = client.fatal();
+        if fatal.is_some() {
+            self.purge();
+        }
+        // A fatal error need not be caused by this record. A retry's copy can name a partition that
+        // was added after the last lookup.
+        let is_curable = fatal.map_or(code == Code::UnknownPartition, |it| !errors::is_config(it));
+        let code = fatal.filter(|it| errors::is_config(*it)).unwrap_or(code);
+
+        let topic = self.topic(id);
+        if errors::is_config(code) {
+            topic.found = None;
+        }
+        if is_curable && !waiting.was_rejected {
+            waiting.was_rejected = true;
+            topic.waiting.insert(number, waiting);
+        } else {
+            waiting.fail(errors::failed(code, &topic.name, false));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Serves the topics that wait for a turn, in the order of their ranks.
+
+use std::collections::VecDeque;
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::SinkError;
+use tokio::time::Instant;
+
+use super::topic::{Need, Topic, TopicId, Waiting};
+use super::{Lookup, State};
+use crate::errors;
+use crate::producer::native::{NativeProducer, Rejected};
+
+/// The interval at which a topic checks whether its records in another producer have ended.
+const HELD_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What the producer's task must do next.
+pub(in crate::producer) enum Next {
+    Open,
+    Wait { until: Option<Instant> },
+}
+
+impl State {
+    /// Serves the line as far as the window allows, and appends the lookups to run to `lookups`.
+    pub(in crate::producer) fn advance(
+        &mut self,
+        now: Instant,
+        lookups: &mut VecDeque<Lookup>,
+    ) -> Next {
+        for id in take(&mut self.held) {
+            self.join_line(id);
+        }
+
+        let mut until = None;
+        while let Some((&rank, &id)) = self.line.first_key_value() {
+            let Some(need) = self.topics.get(&id).and_then(Topic::need) else {
+                self.line.remove(&rank);
+                continue;
+            };
+            let Some(client) = self.client.clone() else {
+                return Next::Open;
+            };
+            if !self.has_room() {
+                if now < self.window.stalls_at() {
+                    until = Some(self.window.stalls_at());
+                    break;
+                }
+                self.window.skip_stalled();
+            }
+
+            self.line.remove(&rank);
+            match need {
+                Need::Lookup => lookups.push_back(self.begin_lookup(id, client, now)),
+                Need::Entry if self.topic(id).is_held_back(&client) => drop(self.held.insert(id)),
+                Need::Entry => self.serve(id, &client, now),
+            }
+        }
+
+        self.needs_task = false;
+        if !self.held.is_empty() {
+            until = Some(now + HELD_INTERVAL);
+        }
+        Next::Wait { until }
+    }
+
+    /// Puts the topic in the line, if it needs a turn.
+    pub(super) fn join_line(&mut self, id: TopicId) {
+        let new_rank = self.next_number();
+        let Some(topic) = self.topics.get_mut(&id).filter(|it| it.need().is_some()) else {
+            return;
+        };
+
+        self.line.insert(*topic.rank.get_or_insert(new_rank), id);
+        // Behind a full window, the task only needs to start its timer.
+        self.needs_task |= self.line.len() == 1 || self.has_room();
+    }
+
+    /// Lets the records of the topic at the front of the line enter the client.
+    fn serve(&mut self, id: TopicId, client: &Arc<NativeProducer>, now: Instant) {
+        if self.is_shared() && self.window.is_crowded() {
+            self.fail_if_late(id, now);
+        }
+
+        while self.topic(id).found.is_some()
+            && let Some((number, waiting)) = self.topic(id).waiting.pop_first()
+        {
+            // The caller may be on an idle runtime, where its timer does not run.
+            if now >= waiting.deadline {
+                waiting.fail(self.still_waiting(id, number));
+                continue;
+            }
+
+            self.topic(id).rank = None;
+            let (record, slot, caller) = (&waiting.record, waiting.slot, waiting.caller);
+            if let Err(Rejected { code, ticket }) = self.enter(id, client, record, slot, caller) {
+                let waiting = Waiting {
+                    slot: ticket.slot,
+                    caller: ticket.caller,
+                    ..waiting
+                };
+                self.handle_rejection(id, client, number, waiting, code);
+            }
+        }
+        self.join_line(id);
+    }
+
+    /// Fails the topic's records if the oldest has used up half of the timeout.
+    pub(super) fn fail_if_late(&mut self, id: TopicId, now: Instant) {
+        if let Some((&number, oldest)) = self.topics[&id].waiting.first_key_value()
+            && now - oldest.since >= self.timeout / 2
+        {
+            let error = self.still_waiting(id, number);
+            self.topic(id).fail_waiting(&error);
+        }
+    }
+
+    /// Returns the error for a record or a check that could not be served in time.
+    pub(in crate::producer) fn still_waiting(&self, id: TopicId, number: u64) -> SinkError {
+        let name = &self.topics[&id].name;
+        match self.responded_after >= number {
+            true => errors::overloaded(name),
+            false => self.handshake_errors.no_response(name, None),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Decides when a topic is looked up, and when its records enter the producer.
+//!
+//! A record enters at once if its topic has been found and the [`Window`] has room. Otherwise it
+//! waits outside, where it can still fail as not stored, and its topic joins the line. When a topic
+//! reaches the front, all its records enter together.
+
+mod entry;
+mod line;
+mod lookups;
+mod reports;
+mod topic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::SinkError;
+
+pub(super) use self::line::Next;
+pub(super) use self::lookups::Lookup;
+use self::topic::Topic;
+pub(super) use self::topic::TopicId;
+use super::backlog::Backlog;
+use super::leftovers::Leftovers;
+use super::native::NativeProducer;
+use super::wear::Wear;
+use super::window::Window;
+use crate::client::HandshakeErrors;
+
+pub(super) struct State {
+    timeout: Duration,
+    handshake_errors: HandshakeErrors,
+    /// Created on first use, and again after it has been replaced.
+    client: Option<Arc<NativeProducer>>,
+    wear: Wear,
+    window: Window,
+    topics: BTreeMap<TopicId, Topic>,
+    /// The topics that need a turn, by rank.
+    line: BTreeMap<u64, TopicId>,
+    /// The topics that wait for their records in another producer.
+    held: BTreeSet<TopicId>,
+    /// The number of records in the current client and in replaced ones.
+    unreported: usize,
+    /// The source of ids, ranks and the numbers of records, which thereby have one order.
+    last_number: u64,
+    /// The value of `last_number` when the brokers last responded.
+    responded_after: u64,
+    needs_task: bool,
+}
+
+impl State {
+    pub(super) fn new(timeout: Duration, handshake_errors: HandshakeErrors) -> Self {
+        Self {
+            timeout,
+            handshake_errors,
+            client: None,
+            wear: Wear::default(),
+            window: Window::new(timeout),
+            topics: BTreeMap::new(),
+            line: BTreeMap::new(),
+            held: BTreeSet::new(),
+            unreported: 0,
+            last_number: 0,
+            responded_after: 0,
+            needs_task: false,
+        }
+    }
+
+    pub(super) fn topics(&self) -> usize {
+        self.topics.len()
+    }
+
+    pub(super) fn add_topic(&mut self, name: &str, leftovers: Arc<Leftovers>) -> TopicId {
+        let id = TopicId(self.next_number());
+        self.topics.insert(id, Topic::new(name, leftovers));
+        id
+    }
+
+    pub(super) fn remove_topic(&mut self, id: TopicId) {
+        self.topics.remove(&id);
+        self.needs_task |= !self.line.is_empty() && self.has_room();
+        self.replace_worn_client();
+    }
+
+    /// Returns whether the task has been given work since the last call.
+    pub(super) fn take_needs_task(&mut self) -> bool {
+        take(&mut self.needs_task)
+    }
+
+    pub(super) fn hurry(&self) {
+        if let Some(client) = &self.client {
+            client.hurry();
+        }
+    }
+
+    /// Makes other producers wait for the topic's records that are in this one.
+    pub(super) fn set_aside(&mut self, id: TopicId) {
+        self.topic(id).set_aside();
+    }
+
+    /// Deals with the records of a sink that is dropped. They are purged if that affects nobody else.
+    pub(super) fn abandon(&mut self, id: TopicId, backlog: &Backlog) {
+        match backlog.records() {
+            0 => {}
+            records if records == self.unreported && !self.is_shared() => self.purge(),
+            _ => self.set_aside(id),
+        }
+    }
+
+    /// Fails all records in the client, which cannot be used afterwards.
+    pub(super) fn purge(&mut self) {
+        if let Some(client) = &self.client {
+            client.purge();
+        }
+        self.replace_client();
+    }
+
+    /// Gives up the client. It stays open until it has reported its records.
+    pub(super) fn replace_client(&mut self) {
+        self.client = None;
+        self.wear = Wear::default();
+        self.window.reset();
+
+        for id in Vec::from_iter(self.topics.keys().copied()) {
+            self.topic(id).leave_client();
+            self.join_line(id);
+        }
+    }
+
+    /// Fails everything that waits, because there is no client.
+    pub(super) fn fail_all(&mut self, error: &SinkError) {
+        for topic in self.topics.values_mut() {
+            topic.fail_waiting(error);
+            for check in take(&mut topic.checks) {
+                let _ = check.send(Err(error.clone()));
+            }
+        }
+        self.line.clear();
+    }
+
+    pub(super) fn finish_opening(&mut self, opened: Result<NativeProducer, SinkError>) {
+        match opened {
+            Ok(client) => self.client = Some(Arc::new(client)),
+            Err(error) => self.fail_all(&error),
+        }
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn topic(&mut self, id: TopicId) -> &mut Topic {
+        let topic = self.topics.get_mut(&id);
+        topic.expect("a topic exists while a sink uses it")
+    }
+
+    /// A topic that has the producer to itself has no neighbors to protect, and needs no window.
+    fn is_shared(&self) -> bool {
+        self.topics.len() > 1
+    }
+
+    fn has_room(&self) -> bool {
+        !self.is_shared() || self.window.has_room()
+    }
+
+    fn is_current(&self, client: &Arc<NativeProducer>) -> bool {
+        let current = self.client.as_ref();
+        current.is_some_and(|current| Arc::ptr_eq(current, client))
+    }
+
+    fn replace_worn_client(&mut self) {
+        if self.wear.is_worn(self.topics.len()) {
+            self.replace_client();
+        }
+    }
+}

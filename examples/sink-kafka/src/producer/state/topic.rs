@@ -1,0 +1,127 @@
+//! What a producer knows about one of its topics, and what waits for that topic.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::{Arc, Weak};
+
+use dispatch_api::SinkError;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::producer::backlog::Slot;
+use crate::producer::leftovers::{Leftovers, Unreported};
+use crate::producer::native::{Found, NativeProducer, Report};
+use crate::producer::record::Record;
+use crate::producer::window::Turn;
+
+/// Identifies a topic within its producer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::producer) struct TopicId(pub(in crate::producer) u64);
+
+/// Receives the result of a lookup.
+pub(super) type Check = oneshot::Sender<Result<(), SinkError>>;
+
+/// A record that has not entered the producer.
+pub(super) struct Waiting {
+    pub(super) record: Record,
+    pub(super) slot: Slot,
+    pub(super) caller: oneshot::Sender<Report>,
+    pub(super) since: Instant,
+    pub(super) deadline: Instant,
+    /// Whether the producer has rejected it once, for a reason that a lookup may remove.
+    pub(super) was_rejected: bool,
+}
+
+/// What must happen next for a topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Lookup,
+    Entry,
+}
+
+pub(super) struct Topic {
+    pub(super) name: Arc<str>,
+    /// `None` if the next record needs a lookup.
+    pub(super) found: Option<Found>,
+    pub(super) is_being_looked_up: bool,
+    /// The records by number, which is the order of their arrival.
+    pub(super) waiting: BTreeMap<u64, Waiting>,
+    pub(super) checks: Vec<Check>,
+    /// The position in the producer's line. A topic keeps it until it is served, even if its
+    /// callers give up, so that overload starves no topic.
+    pub(super) rank: Option<u64>,
+    /// The turn of each partition that further records can join, until its first report.
+    pub(super) turns: BTreeMap<u32, Turn>,
+    leftovers: Arc<Leftovers>,
+    unreported: Weak<Unreported>,
+}
+
+impl Topic {
+    pub(super) fn new(name: &str, leftovers: Arc<Leftovers>) -> Self {
+        Self {
+            name: name.into(),
+            found: None,
+            is_being_looked_up: false,
+            waiting: BTreeMap::new(),
+            checks: Vec::new(),
+            rank: None,
+            turns: BTreeMap::new(),
+            leftovers,
+            unreported: Weak::new(),
+        }
+    }
+
+    pub(super) fn need(&self) -> Option<Need> {
+        let (has_records, is_found) = (!self.waiting.is_empty(), self.found.is_some());
+        let needs_lookup = !self.checks.is_empty() || (has_records && !is_found);
+        if needs_lookup && !self.is_being_looked_up {
+            return Some(Need::Lookup);
+        }
+        (has_records && is_found).then_some(Need::Entry)
+    }
+
+    /// Whether the topic must wait for its records in another producer.
+    pub(super) fn is_held_back(&self, client: &Arc<NativeProducer>) -> bool {
+        self.leftovers.could_be_overtaken_by(client)
+    }
+
+    /// Returns the reference that a record holds while it is in `client`.
+    pub(super) fn unreported(&mut self, client: &Arc<NativeProducer>) -> Arc<Unreported> {
+        self.unreported.upgrade().unwrap_or_else(|| {
+            let unreported = Arc::new(Unreported {
+                producer: Arc::clone(client),
+                _list: Arc::clone(&self.leftovers),
+            });
+            self.unreported = Arc::downgrade(&unreported);
+            unreported
+        })
+    }
+
+    /// Makes other producers wait for the records that are in this one now.
+    pub(super) fn set_aside(&mut self) {
+        self.leftovers.add(take(&mut self.unreported));
+    }
+
+    /// Forgets everything that concerns the current client.
+    pub(super) fn leave_client(&mut self) {
+        self.set_aside();
+        self.found = None;
+        self.is_being_looked_up = false;
+        self.turns.clear();
+    }
+
+    /// Fails all records that wait, because a later one must not overtake the retry of an earlier.
+    pub(super) fn fail_waiting(&mut self, error: &SinkError) {
+        for waiting in take(&mut self.waiting).into_values() {
+            waiting.fail(error.clone());
+        }
+    }
+}
+
+impl Waiting {
+    pub(super) fn fail(self, error: SinkError) {
+        // The caller may send its next record at once.
+        drop(self.slot);
+        let _ = self.caller.send(Err(error));
+    }
+}

@@ -1,0 +1,110 @@
+//! Decides when a producer that still works must be replaced.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::state::TopicId;
+
+/// A failed record can increment the producer's epoch, which wraps at 32,768. The brokers would then
+/// reject the records of every topic.
+const MAX_FAILURES: usize = 16_384;
+
+/// librdkafka never forgets a topic, and keeps requesting its metadata. A producer may know twice
+/// as many topics as it has, plus this many.
+const SPARE_TOPICS: usize = 64;
+
+/// librdkafka keeps the leader epochs of a topic that is deleted and created again, and then ignores
+/// the new leaders. Only a new producer recovers, so a partition may time out for only this long
+/// while the brokers report a leader.
+const MAX_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Wear {
+    failures: usize,
+    known_topics: HashSet<Arc<str>>,
+    /// When each partition that has stored nothing since first timed out.
+    timing_out: BTreeMap<(TopicId, i32), Instant>,
+    has_stale_leader: bool,
+}
+
+impl Wear {
+    /// Whether a producer that has this many topics must be replaced.
+    pub(super) fn is_worn(&self, topics: usize) -> bool {
+        self.failures > MAX_FAILURES
+            || self.known_topics.len() > 2 * topics + SPARE_TOPICS
+            || self.has_stale_leader
+    }
+
+    pub(super) fn record_lookup(&mut self, name: &Arc<str>) {
+        self.known_topics.insert(Arc::clone(name));
+    }
+
+    /// Records that the brokers report no leader, which explains the topic's timeouts.
+    pub(super) fn record_no_leader(&mut self, topic: TopicId) {
+        self.timing_out.retain(|(other, _), _| *other != topic);
+    }
+
+    pub(super) fn record_success(&mut self, topic: TopicId, partition: i32) {
+        self.timing_out.remove(&(topic, partition));
+    }
+
+    pub(super) fn record_failure(&mut self) {
+        self.failures += 1;
+    }
+
+    pub(super) fn record_timeout(&mut self, topic: TopicId, partition: i32, now: Instant) {
+        let since = *self.timing_out.entry((topic, partition)).or_insert(now);
+        self.has_stale_leader |= now - since >= MAX_TIMEOUT_PERIOD;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOPIC: TopicId = TopicId(1);
+
+    #[test]
+    fn a_producer_is_replaced_before_its_epoch_wraps() {
+        let mut wear = Wear::default();
+        let failures = (1..i16::MAX).find(|_| {
+            wear.record_failure();
+            wear.is_worn(1)
+        });
+        assert!(failures.unwrap() > 10_000);
+    }
+
+    #[test]
+    fn a_producer_is_replaced_when_most_of_its_topics_have_left() {
+        let mut wear = Wear::default();
+        for number in (0..1_000).chain(0..1_000) {
+            wear.record_lookup(&number.to_string().into());
+        }
+        assert!(!wear.is_worn(500));
+        assert!(wear.is_worn(400));
+    }
+
+    #[test]
+    fn a_producer_is_replaced_when_a_partition_keeps_timing_out_despite_its_leader() {
+        let cases: [(fn(&mut Wear), bool); 5] = [
+            (|_| {}, true),
+            (|wear| wear.record_success(TOPIC, 1), true),
+            (|wear| wear.record_no_leader(TopicId(2)), true),
+            (|wear| wear.record_success(TOPIC, 0), false),
+            (|wear| wear.record_no_leader(TOPIC), false),
+        ];
+        for (index, (meanwhile, is_worn)) in cases.into_iter().enumerate() {
+            let (mut wear, start) = (Wear::default(), Instant::now());
+            wear.record_timeout(TOPIC, 0, start);
+            wear.record_timeout(TOPIC, 0, start + MAX_TIMEOUT_PERIOD / 2);
+            assert!(!wear.is_worn(1));
+
+            meanwhile(&mut wear);
+            wear.record_timeout(TOPIC, 0, start + MAX_TIMEOUT_PERIOD);
+            assert_eq!(wear.is_worn(1), is_worn, "case {index}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Tests what becomes of a record that a replaced sink leaves in its producer.
+
+use dispatch_api::Sink as _;
+use futures_util::FutureExt as _;
+use serde_json::json;
+use sink_kafka::KafkaSink;
+
+use crate::host::{Host, Mock, after, check, send, store};
+
+/// Leaves a record in the producer, where it waits for a leader.
+async fn abandon_a_record(host: &Host, sink: &KafkaSink) {
+    host.mock.partition_leader("hooks", 0, None).unwrap();
+    check(sink).await.unwrap();
+    assert!(send(sink).now_or_never().is_none());
+    sink.drain(after(10)).await;
+}
+
+#[tokio::test]
+async fn an_abandoned_record_is_never_stored_behind_those_of_the_next_sink() {
+    // The old producer learns of the new leader later than a new producer does.
+    let slow = json!({"retry.backoff.ms": 2_000, "retry.backoff.max.ms": 2_000});
+    let (same, other) = (json!({}), json!({"properties": {}}));
+
+    for (is_shared, successor, abandoned_records_stored) in [
+        (false, &same, 0),
+        (false, &other, 0),
+        (true, &same, 1),
+        (true, &other, 1),
+    ] {
+        let host = Host::start(json!({"timeout_ms": 60_000, "properties": slow})).await;
+        let _neighbors = match is_shared {
+            true => host.neighbors().await,
+            false => Vec::new(),
+        };
+        let old = host.tenant("hooks").await;
+        let new = host.sink_with("hooks", successor);
+        check(&new).await.unwrap();
+
+        abandon_a_record(&host, &old).await;
+        drop(old);
+        host.mock.partition_leader("hooks", 0, Some(1)).unwrap();
+
+        let case = format!("shared: {is_shared}, successor: {successor}");
+        assert_eq!(store(&new).await, abandoned_records_stored, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn an_abandoned_record_does_not_delay_a_topic_of_that_name_in_another_cluster() {
+    let host = Host::start(json!({"timeout_ms": 300_000})).await;
+    let _neighbors = host.neighbors().await;
+    let old = host.tenant("hooks").await;
+    abandon_a_record(&host, &old).await;
+    drop(old);
+
+    let other = Mock::new(1).unwrap();
+    other.create_topic("hooks", 1, 1).unwrap();
+    let options = json!({"brokers": [other.bootstrap_servers()], "timeout_ms": 20_000});
+    assert_eq!(store(&host.sink_with("hooks", &options)).await, 0);
+}
