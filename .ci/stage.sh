@@ -288,8 +288,11 @@ on_kafka() {
     step "sink-kafka, on librdkafka's mock cluster and on Apache Kafka"
     scripts/run_tests.py 'sink-kafka/*' -- --test-threads 12
 
-    step "a tenant swapped through every plugin on three nodes"
-    scenarios <<<"swap --backlog 100 --hooks 20 --rate 10"
+    step "a tenant swapped through every plugin on three nodes, and a topic for each tenant"
+    scenarios <<EOF
+swap --backlog 100 --hooks 20 --rate 10
+topics --tenants 20 --hooks 100
+EOF
 
     step "the worker on NATS and Kafka"
     PATH=$PROGRAMS:$PATH scripts/python.sh scripts/integration/worker.py

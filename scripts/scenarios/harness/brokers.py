@@ -19,29 +19,41 @@ from .testbed import HOST, Testbed
 
 async def kafka_sink(bed: Testbed, address: Address) -> Config:
     """Creates a topic at KAFKA_BROKERS, and returns a sink for it."""
+    topic = f"scenario-{uuid.uuid4()}"
+    brokers = await kafka_topics(bed, {topic: address})
+    return {"kind": "kafka", "brokers": brokers, "topic": topic}
+
+
+async def kafka_topics(bed: Testbed, topics: dict[str, Address]) -> list[str]:
+    """Creates the topics at KAFKA_BROKERS, and returns those brokers."""
     brokers = os.environ.get("KAFKA_BROKERS")
     if not brokers:
         raise ScenarioError("KAFKA_BROKERS is not set; use scripts/with_kafka.sh")
-    topic = f"scenario-{uuid.uuid4()}"
     admin = AdminClient({"bootstrap.servers": brokers})
-    created = admin.create_topics([NewTopic(topic, num_partitions=1)])[topic]
-    await asyncio.to_thread(created.result, STALL_TIMEOUT)
+    new_topics = [NewTopic(topic, num_partitions=1) for topic in topics]
+    for created in admin.create_topics(new_topics).values():
+        await asyncio.to_thread(created.result, STALL_TIMEOUT)
 
     consumer = Consumer(
-        {"bootstrap.servers": brokers, "group.id": topic, "enable.auto.commit": False}
+        {
+            "bootstrap.servers": brokers,
+            "group.id": str(uuid.uuid4()),
+            "enable.auto.commit": False,
+        }
     )
     bed.cleanup.callback(consumer.close)
-    consumer.assign([TopicPartition(topic, partition=0, offset=0)])
+    consumer.assign([TopicPartition(topic, partition=0, offset=0) for topic in topics])
 
     async def consume() -> None:
         while True:
             for record in consumer.consume(1_000, timeout=0):
                 if not record.error() and (value := record.value()):
+                    address = topics[str(record.topic())]
                     bed.ledger.record_arrival(Message.decode(address, value))
             await asyncio.sleep(0.05)
 
     bed.cleanup.callback(asyncio.create_task(consume()).cancel)
-    return {"kind": "kafka", "brokers": brokers.split(","), "topic": topic}
+    return brokers.split(",")
 
 
 async def nats_sink(bed: Testbed, address: Address) -> Config:
