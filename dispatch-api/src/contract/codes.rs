@@ -1,6 +1,6 @@
 //! The error codes that steer an engine. Any other code is only a label.
 //!
-//! `docs/plugins.md` lists them for plugin authors.
+//! The documentation of [`SinkPlugin`](crate::plugin::SinkPlugin) lists them for plugin authors.
 
 /// What a code means to the engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use crate::contract::receipt::Receipt;
 ///   has confirmed that it stores this message.
 /// - **Every error is classified.** It has a class, and an [`Outcome`](crate::Outcome) that says whether the
 ///   destination may have stored the message despite the error. A few codes have further effects,
-///   which the plugin guide lists.
+///   which the documentation of [`SinkPlugin`](crate::plugin::SinkPlugin#error-codes) lists.
 /// - **It does not retry.** Each delivery makes at most one send that the destination may have
 ///   seen. The host applies the retry policy.
 /// - **It never creates its destination.** A missing one is a `Config` error.
