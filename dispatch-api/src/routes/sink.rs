@@ -63,6 +63,10 @@ impl NamedSink {
     /// sinks. `build` receives the tenant id. If it fails, the delivery fails with a `Config`
     /// error.
     ///
+    /// **`build` must not block**, for example on a database query, because the deliveries of all the
+    /// template's tenants wait while it runs. If a tenant's settings must be loaded, load them
+    /// first, build the sink, and pass it to [`swap_tenant`](super::TenantRoutes::swap_tenant).
+    ///
     /// The template must be used within a Tokio runtime.
     pub fn per_tenant(
         name: impl Into<Arc<str>>,

@@ -70,6 +70,11 @@
 //! - If headers make a message too large, the hook is dead-lettered. The headers are not dropped.
 //! - `message_group_id` expands `{tenant_id}` and `{source_id}`, but not `{{tenant}}`. Use
 //!   `ordering_key` to group by other values.
+//! - If a hook has no event type, `event_type` is omitted. Ankusa writes `null`.
+//! - If a hook did not arrive over HTTP, `verification` is `null`. Ankusa reports the status
+//!   `skipped`.
+//! - The HTTP sink does not send the header `x-ankusa-ordering-key`, which Ankusa's ordered HTTP
+//!   sinks send.
 //!
 //! The `sink-sqs` crate documents further differences that apply to SQS.
 
