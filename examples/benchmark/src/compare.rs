@@ -33,6 +33,19 @@ pub(crate) trait Measurement {
 
     /// Returns the messages per second.
     fn rate(&self) -> f64;
+
+    /// Returns the progress line of this trial.
+    fn summary(&self) -> String {
+        format!("{} messages/s", number(self.rate()))
+    }
+}
+
+/// A case with a parameter, such as its size. Each variant is a row of the results.
+pub(crate) struct Variant<Case, Parameter> {
+    pub(crate) case: Case,
+    pub(crate) parameter: Parameter,
+    /// Names the variant in progress lines and in the tables' first column.
+    pub(crate) name: String,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -59,27 +72,50 @@ impl<Case: Choice, Client: Choice> Comparison<Case, Client> {
         runs_in: fn(Client, Case) -> bool,
         measure: impl Fn(Command, Case) -> Result<Trial, Failure>,
     ) -> Result<Results<Trial>, Failure> {
-        let own = std::env::current_exe()?;
-        let cases = selected(&self.cases);
-        let systems = self.systems(reference, Trial::HAS_REFERENCE);
-        let empty_row = |case: &Case| Row {
+        let variant = |&case: &Case| Variant {
+            case,
+            parameter: (),
             name: case.name(),
-            title: case.title(),
+        };
+        let variants = Vec::from_iter(self.cases().iter().map(variant));
+        self.run_variants(&variants, reference, runs_in, |client, variant| {
+            measure(client, variant.case)
+        })
+    }
+
+    pub(crate) fn cases(&self) -> &[Case] {
+        selected(&self.cases)
+    }
+
+    /// Like [`run`](Self::run), for several variants of each case.
+    pub(crate) fn run_variants<Parameter, Trial: Measurement>(
+        &self,
+        variants: &[Variant<Case, Parameter>],
+        reference: Client,
+        runs_in: fn(Client, Case) -> bool,
+        measure: impl Fn(Command, &Variant<Case, Parameter>) -> Result<Trial, Failure>,
+    ) -> Result<Results<Trial>, Failure> {
+        let own = std::env::current_exe()?;
+        let systems = self.systems(reference, Trial::HAS_REFERENCE);
+        let empty_row = |variant: &Variant<Case, Parameter>| Row {
+            name: variant.name.clone(),
+            title: variant.case.title(),
             trials: systems.iter().map(|_| Vec::new()).collect(),
         };
-        let mut rows: Vec<Row<Trial>> = cases.iter().map(empty_row).collect();
+        let mut rows: Vec<Row<Trial>> = variants.iter().map(empty_row).collect();
 
         let mut order: Vec<_> = systems.iter().enumerate().collect();
         for round in 1..=self.rounds {
-            for (&case, row) in cases.iter().zip(&mut rows) {
+            for (variant, row) in variants.iter().zip(&mut rows) {
+                let case = variant.case;
                 for &(column, system) in order.iter().filter(|(_, it)| runs_in(it.client, case)) {
                     let mut command = Command::new(system.baseline.unwrap_or(&own));
-                    command.args([Trial::SUBCOMMAND, &system.client.name(), &row.name]);
+                    command.args([Trial::SUBCOMMAND, &system.client.name(), &case.name()]);
 
                     let label = format!("round {round}, {}, {}", row.name, system.title());
                     let trial =
-                        measure(command, case).map_err(|error| format!("{label}: {error}"))?;
-                    eprintln!("{label}: {} messages/s", number(trial.rate()));
+                        measure(command, variant).map_err(|error| format!("{label}: {error}"))?;
+                    eprintln!("{label}: {}", trial.summary());
                     row.trials[column].push(trial);
                 }
             }
@@ -159,7 +195,20 @@ struct Row<Trial> {
     trials: Vec<Vec<Trial>>,
 }
 
+impl<Trial> Row<Trial> {
+    fn median(&self, column: usize, figure: fn(&Trial) -> f64) -> Option<f64> {
+        let figures = self.trials[column].iter().map(figure);
+        median(figures.filter(|it| !it.is_nan()))
+    }
+
+    /// Returns the median if another one can be divided by it.
+    fn divisor(&self, column: usize, figure: fn(&Trial) -> f64) -> Option<f64> {
+        self.median(column, figure).filter(|&it| it != 0.0)
+    }
+}
+
 impl<Trial> Results<Trial> {
+    /// Prints the medians of a figure, which is NaN for a trial that lacks it.
     pub(crate) fn print(&self, caption: &str, figure: fn(&Trial) -> f64) {
         let mut table = Table::new(&["Case", "Workload"], &self.columns);
         for row in &self.rows {
@@ -177,11 +226,10 @@ impl<Trial> Results<Trial> {
             .map(|column| &self.columns[column - 1]);
         let mut table = Table::new(&["Case"], titles);
         for row in &self.rows {
-            let median_of = |column: usize| median(row.trials[column].iter().map(figure));
             let ratio = |&column: &usize| {
                 Some(format!(
                     "{:.2} ×",
-                    median_of(column - 1)? / median_of(column)?
+                    row.median(column - 1, figure)? / row.divisor(column, figure)?
                 ))
             };
             table.add(&[&row.name], self.baseline_columns.iter().map(ratio));
@@ -191,11 +239,10 @@ impl<Trial> Results<Trial> {
 
     /// Returns a system's median, and its ratio to that of the reference.
     fn cell(&self, row: &Row<Trial>, column: usize, figure: fn(&Trial) -> f64) -> Option<String> {
-        let median_of = |column: usize| median(row.trials[column].iter().map(figure));
         let reference = self.reference_column.filter(|&it| it != column);
         Some(number_and_ratio(
-            median_of(column)?,
-            reference.and_then(median_of),
+            row.median(column, figure)?,
+            reference.and_then(|it| row.divisor(it, figure)),
         ))
     }
 }

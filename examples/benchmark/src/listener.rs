@@ -30,11 +30,13 @@ pub(crate) fn spawn(handler: impl Handler) -> Result<(SocketAddr, oneshot::Sende
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let socket = runtime.block_on(async {
+    let socket = {
+        // Unlike `block_on`, this also works when the caller is in another runtime.
+        let _context = runtime.enter();
         let socket = TcpSocket::new_v4()?;
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
-        socket.listen(ACCEPT_BACKLOG)
-    })?;
+        socket.listen(ACCEPT_BACKLOG)?
+    };
     let addr = socket.local_addr()?;
     let (stop, stopped) = oneshot::channel();
     std::thread::spawn(move || {

@@ -7,6 +7,8 @@
 //!
 //! `benchmark produce` and `benchmark consume` compare the rate, the requests and the CPU time of
 //! senders and of consumers, in named cases. `benchmark brokers` compares those of NATS and Kafka.
+//!
+//! `benchmark tenants` measures what many tenants cost one process, on each plugin.
 
 #[cfg(feature = "nats")]
 mod brokers;
@@ -25,6 +27,7 @@ mod send;
 mod server;
 mod service;
 mod table;
+mod tenants;
 mod tls;
 mod workload;
 
@@ -64,6 +67,10 @@ enum Command {
     /// Runs one client of NATS or Kafka in one case and prints one line of JSON
     #[cfg(feature = "nats")]
     BrokerClient(brokers::client::Options),
+    /// Compares the plugins with plain clients, for many tenants in one process
+    Tenants(tenants::Options),
+    /// Runs one client of `tenants` until its standard input ends
+    TenantClient(tenants::client::Options),
     /// Compares `dispatcher send` with batches of aws-sdk-sqs that are filled by hand
     Send(send::Options),
     /// Runs the queue server on a free port until its standard input ends
@@ -126,6 +133,8 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
         Command::Brokers(options) => brokers::run(&options),
         #[cfg(feature = "nats")]
         Command::BrokerClient(options) => brokers::client::run(&options),
+        Command::Tenants(options) => tenants::run(&options),
+        Command::TenantClient(options) => tenants::client::run(options),
         Command::Send(options) => send::run(&options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),
         Command::Client {

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 
 use crate::Failure;
 
@@ -55,6 +55,19 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
+/// Returns a command that runs `client` under `wrapper`, such as a profiler, if there is one.
+pub(crate) fn wrap(client: Command, wrapper: &[String]) -> Command {
+    let Some((program, arguments)) = wrapper.split_first() else {
+        return client;
+    };
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .arg(client.get_program())
+        .args(client.get_args());
+    command
+}
+
 /// User and system time of a process, including the children that it has waited for.
 pub(crate) fn cpu(pid: u32) -> Result<Duration, Failure> {
     let stat = read(pid, "stat")?;
@@ -85,6 +98,22 @@ pub(crate) fn name(pid: u32) -> Result<String, Failure> {
 
 pub(crate) fn peak_rss_mib(pid: u32) -> Result<f64, Failure> {
     Ok(field(pid, "status", "VmHWM:")? as f64 / 1_024.0)
+}
+
+pub(crate) fn threads(pid: u32) -> Result<u64, Failure> {
+    field(pid, "status", "Threads:")
+}
+
+pub(crate) fn open_files(pid: u32) -> Result<usize, Failure> {
+    Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())
+}
+
+/// Sets this process's soft limit of open files. `None` raises it to the hard limit.
+pub(crate) fn limit_open_files(files: Option<u64>) -> Result<(), Failure> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = files.or(limit.maximum);
+    setrlimit(Resource::Nofile, limit)
+        .map_err(|error| format!("cannot set the limit of open files: {error}").into())
 }
 
 /// Bytes sent to storage by a process, including the children that it has waited for.

@@ -5,13 +5,11 @@ pub(crate) mod client;
 mod job;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod nats;
-mod nats_server;
+pub(crate) mod nats;
+pub(crate) mod nats_server;
 mod plugin;
-mod proxy;
+pub(crate) mod proxy;
 mod trial;
-
-use std::process::Command;
 
 use clap::Args;
 
@@ -20,6 +18,7 @@ use self::client::Client;
 use self::trial::Trial;
 use crate::Failure;
 use crate::compare::{Comparison, Measurement as _};
+use crate::process::wrap;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
@@ -57,16 +56,4 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         trial.loopback_bytes as f64 / 1e6
     });
     Ok(())
-}
-
-fn wrap(client: Command, wrapper: &[String]) -> Command {
-    let Some((program, arguments)) = wrapper.split_first() else {
-        return client;
-    };
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .arg(client.get_program())
-        .args(client.get_args());
-    command
 }

@@ -37,7 +37,8 @@ struct ApiError {
     description: String,
 }
 
-fn check(response: &Message) -> Result<(), Failure> {
+/// Fails if JetStream responded with an error.
+pub(crate) fn check(response: &Message) -> Result<(), Failure> {
     let Response { error } = serde_json::from_slice(&response.payload)?;
     error.map_or(Ok(()), |error| Err(error.description.into()))
 }

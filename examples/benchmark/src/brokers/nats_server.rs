@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use async_nats::Client;
+use async_nats::{Client, ConnectOptions};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -17,8 +17,11 @@ use crate::process::Process;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Server {
-    pub(super) addr: String,
+/// The password of every user.
+pub(crate) const PASSWORD: &str = "benchmark";
+
+pub(crate) struct Server {
+    pub(crate) addr: String,
     name: String,
     client: Client,
     // The process is dropped before its files.
@@ -28,9 +31,27 @@ pub(super) struct Server {
 
 struct Storage(PathBuf);
 
+impl Storage {
+    /// Writes the server's configuration, and returns its path.
+    fn configure(&self, users: &[String]) -> Result<PathBuf, Failure> {
+        let mut config = json!({"jetstream": {"store_dir": self.0}});
+        if !users.is_empty() {
+            let users = users
+                .iter()
+                .map(|it| json!({"user": it, "password": PASSWORD}));
+            config["authorization"] = json!({"users": Vec::from_iter(users)});
+        }
+
+        let path = self.0.join("server.conf");
+        std::fs::create_dir_all(&self.0)?;
+        std::fs::write(&path, serde_json::to_string_pretty(&config)?)?;
+        Ok(path)
+    }
+}
+
 impl Drop for Storage {
     fn drop(&mut self) {
-        // The server may not have created it.
+        // It may not have been created.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -58,20 +79,26 @@ struct Sequences {
 }
 
 impl Server {
-    pub(super) async fn start(name: &str) -> Result<Self, Failure> {
-        let storage = Storage(std::env::temp_dir().join(name));
+    /// The stream stores the subject `name` and those below it. Without users, anyone may connect.
+    pub(crate) async fn start(name: &str, users: &[String]) -> Result<Self, Failure> {
+        let folder = format!("benchmark-{:08x}", fastrand::u32(..));
+        let storage = Storage(std::env::temp_dir().join(folder));
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let process = Command::new("nats-server")
-            .args(["-js", "-a", "127.0.0.1", "-p", &port.to_string(), "-sd"])
-            .arg(&storage.0)
+            .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-c"])
+            .arg(storage.configure(users)?)
             .stderr(Stdio::null())
             .spawn()
             .map(Process)
             .map_err(|error| format!("cannot run nats-server from PATH: {error}"))?;
 
         let (addr, began) = (format!("127.0.0.1:{port}"), Instant::now());
+        let options = match users.first() {
+            Some(user) => ConnectOptions::with_user_and_password(user.clone(), PASSWORD.to_owned()),
+            None => ConnectOptions::new(),
+        };
         let client = loop {
-            match async_nats::connect(&addr).await {
+            match options.clone().connect(&addr).await {
                 Ok(client) => break client,
                 Err(error) if began.elapsed() > START_TIMEOUT => {
                     return Err(format!("nats-server did not start: {error}").into());
@@ -79,7 +106,8 @@ impl Server {
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         };
-        let stream = json!({"name": name, "subjects": [name], "storage": "file"}).to_string();
+        let subjects = [name, &format!("{name}.>")];
+        let stream = json!({"name": name, "subjects": subjects, "storage": "file"}).to_string();
         api::<StreamInfo>(&client, &format!("STREAM.CREATE.{name}"), stream).await?;
         Ok(Self {
             addr,
@@ -90,10 +118,15 @@ impl Server {
         })
     }
 
-    pub(super) async fn check_counts(&self, workload: Workload) -> Result<(), Failure> {
+    pub(crate) async fn stored(&self) -> Result<usize, Failure> {
         let Self { client, name, .. } = self;
         let stream: StreamInfo = api(client, &format!("STREAM.INFO.{name}"), String::new()).await?;
-        check_count("stored", stream.state.messages, workload.messages)?;
+        Ok(stream.state.messages)
+    }
+
+    pub(super) async fn check_counts(&self, workload: Workload) -> Result<(), Failure> {
+        let Self { client, name, .. } = self;
+        check_count("stored", self.stored().await?, workload.messages)?;
         if workload.consumes() {
             let path = format!("CONSUMER.INFO.{name}.{name}");
             let info: ConsumerInfo = api(client, &path, String::new()).await?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 /// Accepts connections on a free port until the runtime is dropped.
-pub(super) async fn spawn(server: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
+pub(crate) async fn spawn(server: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let addr = listener.local_addr()?;
     tokio::spawn(async move {

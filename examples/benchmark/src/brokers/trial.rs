@@ -28,7 +28,7 @@ impl Trial {
         let name = format!("benchmark-{:08x}", fastrand::u32(..));
         match workload.broker {
             Broker::Nats => {
-                let server = Server::start(&name).await?;
+                let server = Server::start(&name, &[]).await?;
                 let trial = Self::measure(client, workload, &server.addr, &name).await?;
                 server.check_counts(workload).await?;
                 Ok(trial)

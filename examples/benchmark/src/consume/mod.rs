@@ -5,7 +5,7 @@ pub(crate) mod client;
 mod queue;
 #[cfg(feature = "peers")]
 mod sdk;
-mod stored;
+pub(crate) mod stored;
 mod trial;
 
 use std::time::Duration;

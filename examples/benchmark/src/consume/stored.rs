@@ -14,7 +14,7 @@ use crate::workload::{HOOK_BYTES, Workload, context, message};
 const MAX_MESSAGES: usize = 10;
 
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(crate) struct Stored {
     messages: Vec<Value>,
     /// A standard queue's responses to a receive, for one to ten messages.
     responses: Vec<Bytes>,
@@ -25,7 +25,7 @@ pub(super) struct Stored {
 impl Stored {
     /// Creates messages with JSON bodies of 1 KiB or, with `are_hooks`, the sink's messages for
     /// such bodies.
-    pub(super) fn new(are_hooks: bool) -> Self {
+    pub(crate) fn new(are_hooks: bool) -> Self {
         let workload = Workload::new(HOOK_BYTES, MAX_MESSAGES);
         let ctx = context();
         let (mut messages, mut responses) = (Vec::new(), Vec::new());
@@ -43,7 +43,7 @@ impl Stored {
         }
     }
 
-    pub(super) fn response(&self, messages: usize) -> Option<Bytes> {
+    pub(crate) fn response(&self, messages: usize) -> Option<Bytes> {
         self.responses.get(messages.checked_sub(1)?).cloned()
     }
 
