@@ -116,7 +116,9 @@
 //!
 //! ## Connections
 //!
-//! Each connection runs on its own thread, so sinks and subscriptions work on any Tokio runtime.
+//! Connections run on the host's [shared threads](dispatch_api::HostServices::shared_thread), so
+//! sinks and subscriptions work on any Tokio runtime. Each connection needs one open file. It closes
+//! with its last sink or source, or about 30 seconds later if the server has stopped reading.
 //!
 //! The plugin replaces a connection when the server has been silent for the longest timeout among
 //! its requests, and for at least 2 seconds. The other requests in flight then fail with
@@ -167,6 +169,7 @@ mod compat;
 mod connection;
 mod credentials;
 mod errors;
+mod handshakes;
 mod inbox;
 mod link;
 mod options;

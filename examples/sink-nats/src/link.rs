@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::connection::{Connection, Failure};
 use crate::errors::not_stored;
+use crate::handshakes::Handshakes;
 use crate::inbox::Response;
 use crate::options::ConnectionConfig;
 use crate::outgoing::Outgoing;
@@ -23,10 +24,13 @@ const MAX_SEND_ATTEMPTS: u32 = 2;
 
 /// Holds a connection, which is opened on first use and replaced when it is lost.
 ///
-/// The connection and its requests run on the link's own thread. Messages stay in order only on a
+/// The connection and its requests run on the link's thread. Messages stay in order only on a
 /// single connection, and that connection must not stall when one caller's runtime is idle.
 pub(crate) struct Link {
-    pub(crate) thread: RuntimeThread,
+    /// One of the host's shared threads, so it must not be blocked, and may outlive the link.
+    pub(crate) thread: Arc<RuntimeThread>,
+    /// One for each server, in the order of the configuration.
+    handshakes: Vec<Arc<Handshakes>>,
     config: ConnectionConfig,
     /// The current connection. The lock is fair, so it also keeps requests in order: each request
     /// holds the lock until its message is queued.
@@ -58,13 +62,18 @@ impl Link {
             config.credentials.fingerprint().to_hex()
         );
 
+        // These come from the pool too, which is locked while `make` runs.
+        let servers = config.servers.iter();
+        let handshakes = servers
+            .map(|server| Handshakes::shared(server, services))
+            .collect();
+
         let make = || {
-            let thread = RuntimeThread::new("sink-nats");
-            let slot = Mutex::default();
             Ok::<_, std::convert::Infallible>(Self {
-                thread,
+                thread: services.shared_thread(),
+                handshakes,
                 config,
-                slot,
+                slot: Mutex::default(),
             })
         };
         let Ok(link) = services.pool().get_or_try_create(&key, make);
@@ -202,7 +211,8 @@ impl Link {
             let index = *next_server % servers.len();
             *next_server = index + 1;
 
-            match Connection::open(&servers[index], &self.config).await {
+            let (server, handshakes) = (&servers[index], &self.handshakes[index]);
+            match Connection::open(server, &self.config, handshakes, &self.thread).await {
                 Ok(connection) => {
                     // Only by returning to this server can a source tell an unreadable message
                     // from a failover.

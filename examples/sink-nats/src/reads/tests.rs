@@ -10,12 +10,13 @@ use async_nats::rustls::crypto::aws_lc_rs;
 use async_nats::rustls::pki_types::PrivatePkcs8KeyDer;
 use async_nats::rustls::{ServerConfig, ServerConnection, StreamOwned};
 use dispatch_api::SinkError;
-use dispatch_api::plugin::RuntimeThread;
+use dispatch_api::plugin::{HostServices, RuntimeThread};
 use tokio::time::{Instant, sleep};
 
 use super::CHECK_INTERVAL;
 use crate::connection::{Connection, Failure};
 use crate::credentials::Credentials;
+use crate::handshakes::Handshakes;
 use crate::options::ConnectionConfig;
 use crate::outgoing::Outgoing;
 
@@ -44,7 +45,8 @@ async fn only_an_unreadable_message_ends_a_connection_on_data() {
     let (start, last_byte) = BAD_VALUE.split_at(BAD_VALUE.len() - 1);
 
     // The client's tasks are scheduled as they are for a link.
-    let thread = RuntimeThread::new("test");
+    let services = HostServices::new();
+    let thread = services.shared_thread();
     let rows = [false, true].into_iter().flat_map(|is_tls| {
         let table = [
             (vec![Close], false),
@@ -62,7 +64,8 @@ async fn only_an_unreadable_message_ends_a_connection_on_data() {
     });
 
     let rows = rows.map(async |(is_tls, (index, (steps, expected)))| {
-        let running = async move { Ok::<_, SinkError>(ends_on_data(steps, is_tls).await) };
+        let verdict = ends_on_data(steps, is_tls, services.clone(), Arc::clone(&thread));
+        let running = async move { Ok::<_, SinkError>(verdict.await) };
         let found = thread.run(running).await.unwrap();
         assert_eq!(found, expected, "row {index}, TLS: {is_tls}");
     });
@@ -70,7 +73,12 @@ async fn only_an_unreadable_message_ends_a_connection_on_data() {
 }
 
 /// Opens a pull that `steps` end, and returns the connection's verdict.
-async fn ends_on_data(steps: Vec<Step>, is_tls: bool) -> bool {
+async fn ends_on_data(
+    steps: Vec<Step>,
+    is_tls: bool,
+    services: HostServices,
+    home: Arc<RuntimeThread>,
+) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string().parse().unwrap();
     let root = tempfile::NamedTempFile::new().unwrap();
@@ -83,8 +91,9 @@ async fn ends_on_data(steps: Vec<Step>, is_tls: bool) -> bool {
     };
 
     let (data, to_send) = mpsc::channel();
-    std::thread::spawn(move || serve(listener, tls, &to_send));
-    let opening = Connection::open(&config.servers[0], &config);
+    std::thread::spawn(move || serve(&listener, tls, &to_send));
+    let handshakes = Handshakes::shared(&config.servers[0], &services);
+    let opening = Connection::open(&config.servers[0], &config, &handshakes, &home);
     let connection = opening.await.unwrap();
 
     let request = Outgoing::new("pull", String::new());
@@ -138,13 +147,9 @@ fn tls_config(mut root: impl Write) -> Arc<ServerConfig> {
     Arc::new(config.unwrap())
 }
 
-/// Serves one client until `data` is closed. The client's own reconnection gets only a greeting,
-/// which it counts as received data.
-fn serve(listener: TcpListener, tls: Option<Arc<ServerConfig>>, data: &mpsc::Receiver<Vec<u8>>) {
-    let socket = greet(&listener, tls.is_some());
-    let is_tls = tls.is_some();
-    std::thread::spawn(move || greet(&listener, is_tls));
-
+/// Serves one client until `data` is closed.
+fn serve(listener: &TcpListener, tls: Option<Arc<ServerConfig>>, data: &mpsc::Receiver<Vec<u8>>) {
+    let socket = greet(listener, tls.is_some());
     match tls {
         None => converse(socket, data),
         Some(config) => {

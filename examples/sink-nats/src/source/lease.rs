@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dispatch_api::consume::{Lease, LeaseExtender};
 use dispatch_api::plugin::ErrorChain;
 use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use super::api::{ConsumerApi, ReplyTo};
@@ -34,6 +34,8 @@ struct State {
     /// The leases that need no extension yet. All have the same length, so the first is due first.
     fresh: BTreeMap<u64, Fresh>,
     extending: BTreeMap<u64, AbortHandle>,
+    /// Dropping it ends the timer, which would otherwise stay on the shared thread until it fires.
+    timer: JoinSet<()>,
 }
 
 #[derive(Debug)]
@@ -52,7 +54,9 @@ impl Leases {
             ack_wait,
             state,
         });
-        runtime.spawn(run_timer(Arc::downgrade(&leases)));
+
+        let timer = run_timer(Arc::downgrade(&leases));
+        leases.state().timer.spawn_on(timer, runtime);
         leases
     }
 

@@ -1,5 +1,6 @@
 //! A scripted NATS server for tests that inject faults.
 
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
@@ -17,6 +18,8 @@ struct Shared {
     /// The connection number and the id of each published message.
     published: Mutex<Vec<(usize, String)>>,
     connects: Mutex<Vec<Value>>,
+    accepted: AtomicUsize,
+    open: AtomicUsize,
     /// The number of messages that must arrive before the first is acknowledged.
     ack_threshold: Mutex<usize>,
     stalled: watch::Sender<bool>,
@@ -48,6 +51,8 @@ impl FakeServer {
             for number in 0.. {
                 let (socket, _) = listener.accept().await.unwrap();
                 let shared = Arc::clone(&server_state);
+                shared.accepted.fetch_add(1, SeqCst);
+                shared.open.fetch_add(1, SeqCst);
                 tokio::spawn(async move {
                     let mut closed = shared.closed.subscribe();
                     tokio::select! {
@@ -55,6 +60,7 @@ impl FakeServer {
                         _ = closed.changed() => {}
                         _ = serve(socket, number, &shared) => {}
                     }
+                    shared.open.fetch_sub(1, SeqCst);
                 });
             }
         });
@@ -77,6 +83,16 @@ impl FakeServer {
     /// Returns the options of each `CONNECT` frame, in order of arrival.
     pub(crate) fn connects(&self) -> Vec<Value> {
         self.shared.connects.lock().unwrap().clone()
+    }
+
+    /// Returns the number of connections so far, including those without a handshake.
+    pub(crate) fn accepted(&self) -> usize {
+        self.shared.accepted.load(SeqCst)
+    }
+
+    /// Returns the number of connections that are still open.
+    pub(crate) fn open(&self) -> usize {
+        self.shared.open.load(SeqCst)
     }
 
     /// Sends no acknowledgement until `count` messages have arrived.

@@ -28,8 +28,11 @@ mod relay;
 mod settings;
 mod support;
 mod tap;
+mod tenants;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+#[path = "../../../../sink-testkit/tests/shared/threads.rs"]
+mod threads;
 mod tls;
 mod traffic;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]

@@ -1,0 +1,110 @@
+//! Keeps the client's handshakes off the thread that links share.
+//!
+//! Unless root certificates are configured, the client blocks while it loads those of the system.
+//! It does so for every TLS connection, even if it is given a TLS configuration. Any server can ask
+//! for TLS in its greeting, so no handshake is known to be harmless.
+
+use std::convert::Infallible;
+use std::future::{poll_fn, ready};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_nats::{Client, ConnectOptions, ReconnectToServer, ServerAddr};
+use dispatch_api::SinkError;
+use dispatch_api::plugin::{HostServices, RuntimeThread};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::errors;
+
+/// The maximum number of handshakes in progress with one server. In a larger burst they would delay
+/// each other until all time out, and each could start a thread for its name lookup.
+const MAX_HANDSHAKES: usize = 32;
+
+/// DNS cannot encode a name of this length, so resolving it fails without a query.
+const UNRESOLVABLE_LENGTH: usize = 300;
+
+/// The handshakes of a host's links with one server.
+pub(crate) struct Handshakes {
+    /// Serves all servers of the host.
+    thread: Arc<RuntimeThread>,
+    turns: Semaphore,
+}
+
+impl Handshakes {
+    pub(crate) fn shared(server: &ServerAddr, services: &HostServices) -> Arc<Self> {
+        const THREAD: &str = "nats-handshakes";
+        let pool = services.pool();
+
+        let make = || Ok::<_, Infallible>(RuntimeThread::new(THREAD));
+        let Ok(thread) = pool.get_or_try_create(THREAD, make);
+
+        let key = format!("{}:{}", server.host(), server.port());
+        let turns = Semaphore::new(MAX_HANDSHAKES);
+        let make = || Ok::<_, Infallible>(Self { thread, turns });
+        let Ok(handshakes) = pool.get_or_try_create(&key, make);
+        handshakes
+    }
+
+    /// Waits until another handshake may begin. The turn ends when the result is dropped.
+    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        self.turns.acquire().await.ok()
+    }
+
+    /// Connects a client that never reconnects, and whose socket and tasks belong to `home`. It
+    /// calls `on_end` in the poll in which it disconnects.
+    ///
+    /// # Errors
+    ///
+    /// See [`errors::not_connected`].
+    pub(crate) async fn connect(
+        &self,
+        server: &ServerAddr,
+        options: ConnectOptions,
+        home: Arc<RuntimeThread>,
+        on_end: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Client, SinkError> {
+        let connecting = connect_once(server.clone(), options, on_end);
+        let handshake = async move {
+            // This future owns `home`, because a timer panics if its runtime ends during a poll.
+            let (runtime, mut connecting) = (home.handle()?, Box::pin(connecting));
+            let connected = poll_fn(|cx| {
+                let _entered = runtime.enter();
+                connecting.as_mut().poll(cx)
+            });
+            connected.await
+        };
+        self.thread.run(handshake).await
+    }
+}
+
+/// The client always attempts one reconnection, and does so in its own task, where a handshake
+/// would block. That attempt therefore gets an unresolvable name, which makes the client stop and
+/// discard its queued messages.
+async fn connect_once(
+    server: ServerAddr,
+    options: ConnectOptions,
+    on_end: impl Fn() + Send + Sync + 'static,
+) -> Result<Client, SinkError> {
+    let nowhere = "x".repeat(UNRESOLVABLE_LENGTH).parse::<ServerAddr>();
+    let nowhere = nowhere.expect("a URL's host may have any length");
+    let known = vec![server.clone(), nowhere.clone()];
+
+    let has_connected = AtomicBool::new(false);
+    let choose_server = move |_, _| {
+        let addr = if has_connected.swap(true, Ordering::Relaxed) {
+            on_end();
+            nowhere.clone()
+        } else {
+            server.clone()
+        };
+        let delay = Some(Duration::ZERO);
+        ready(Some(ReconnectToServer { addr, delay }))
+    };
+
+    let options = options
+        .max_reconnects(1)
+        .reconnect_to_server_callback(choose_server);
+    options.connect(known).await.map_err(errors::not_connected)
+}
