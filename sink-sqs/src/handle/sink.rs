@@ -47,9 +47,6 @@ impl QueueSink {
 /// Builds a sink with the queue's connection settings, so that both share one pool and one identity.
 fn plain_sink(queue: &SqsQueue, url: &str) -> Result<SqsSink, SinkError> {
     let (own, connection) = ((*queue.options).clone(), &queue.config.connection);
-    let mut http = own.http.unwrap_or_default();
-    http.pool_max_idle_per_host = Some(connection.http.pool_max_idle_per_host as u64);
-
     let options = SinkOptions {
         region: Some(connection.region.clone()),
         endpoint: Some(connection.endpoint().to_owned()),
@@ -59,7 +56,7 @@ fn plain_sink(queue: &SqsQueue, url: &str) -> Result<SqsSink, SinkError> {
         session_token: own.session_token,
         profile: own.profile,
         assume_role: own.assume_role,
-        http: Some(http),
+        http: own.http,
         ..SinkOptions::default()
     };
     SqsSink::for_queue_with(url, options, &queue.services)

@@ -26,6 +26,10 @@ use self::queue_url::{QueueRef, QueueUrl, parse_http_url};
 use crate::credentials::{AssumeRole, Credentials, TOKEN_RULE, is_token};
 use crate::http::{Connection, HttpSettings};
 
+/// The default number of idle connections where requests come in large bursts. A smaller pool would
+/// close and reopen them with every burst.
+pub(crate) const BURST_IDLE_CONNECTIONS: usize = 1_024;
+
 // Field comments become the descriptions in the JSON schema, from which the reference is generated.
 // `read_options` enforces the schema's constraints.
 
@@ -229,8 +233,8 @@ pub struct HttpOptions {
     /// `http://proxy.internal:3128`. Default: none. Only `SqsQueue::from_sdk_config` reads the
     /// environment's proxy variables.
     pub proxy: Option<String>,
-    /// The maximum number of idle connections per host. 0 to 1024. Default: 64 for a sink, and
-    /// 1024 for a queue source.
+    /// The maximum number of idle connections per host. 0 to 1024. Default: 1024 for a queue
+    /// source and for an application's sink, and 64 for any other sink.
     #[schemars(range(min = 0, max = 1_024))]
     pub pool_max_idle_per_host: Option<u64>,
     /// The time in milliseconds after which an idle connection is closed. 1 to 60000. Default:
@@ -384,10 +388,9 @@ impl QueueOptions {
             return Err(problems);
         };
 
-        // Each handler may need a connection for its settlement. A smaller pool would close and
-        // reopen them with every burst.
+        // Each handler may need a connection for its settlement.
         let max_idle = self.http.as_ref().and_then(|it| it.pool_max_idle_per_host);
-        connection.http.pool_max_idle_per_host = size(max_idle, 1_024);
+        connection.http.pool_max_idle_per_host = size(max_idle, BURST_IDLE_CONNECTIONS);
 
         let seconds = |millis| whole_seconds(Duration::from_millis(millis));
         problems.into_result(QueueConfig {

@@ -16,7 +16,7 @@ use super::{Purpose, SqsSink};
 use crate::client::Client;
 use crate::options::attributes::{FixedAttributes, check_fixed};
 use crate::options::group_id::MessageGroup;
-use crate::options::{SinkConfig, SinkOptions, compat};
+use crate::options::{BURST_IDLE_CONNECTIONS, SinkConfig, SinkOptions, compat};
 
 /// The linger time of a busy [`SqsSink::for_queue`]. An application's caller waits for the send.
 const APPLICATION_LINGER_MS: u64 = 1;
@@ -146,6 +146,14 @@ impl SqsSink {
             }
         }
 
+        let max_idle = options
+            .http
+            .as_ref()
+            .and_then(|it| it.pool_max_idle_per_host);
+        if purpose == Purpose::Application && max_idle.is_none() {
+            config.connection.http.pool_max_idle_per_host = BURST_IDLE_CONNECTIONS;
+        }
+
         let client = Client::new(&config.connection, services)?;
         let sending = SendingSink::new(client, config.connection.timeout);
         let batcher = config
@@ -219,5 +227,30 @@ impl SqsSink {
     ) -> Self {
         self.config.group = Some(MessageGroup::new(group));
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_application_keeps_more_idle_connections_unless_the_option_is_set() {
+        for (services, http, expected) in [
+            (HostServices::new(), json!({}), 64),
+            (HostServices::for_application(), json!({}), 1_024),
+            (
+                HostServices::for_application(),
+                json!({"pool_max_idle_per_host": 64}),
+                64,
+            ),
+        ] {
+            let queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
+            let options = json!({"queue_url": queue_url, "http": http});
+            let sink = SqsSink::from_options(&options, &services.with_environment(|_| None));
+
+            let http = sink.unwrap().config.connection.http;
+            assert_eq!(http.pool_max_idle_per_host, expected);
+        }
     }
 }
