@@ -18,7 +18,8 @@ use aws_config::{BehaviorVersion, Region};
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{self, ProvideCredentials as _};
 use dispatch_api::SinkError;
-use dispatch_api::plugin::{HostServices, Problems};
+use dispatch_api::plugin::{HostServices, Problems, RuntimeThread};
+use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
@@ -40,12 +41,18 @@ const STS_REGION: &str = "AWS_STS_REGION";
 
 pub(super) struct Sdk {
     key: String,
+    loader: Arc<Loader>,
+    services: HostServices,
+    sts: Mutex<Option<StsClient>>,
+}
+
+/// The operations in which the SDK blocks while it reads profiles and tokens.
+struct Loader {
     profile: Option<String>,
     region: StsRegion,
     /// Replaces `region` for the roles of sinks and sources, but not for the host identity.
     region_of_roles: Option<String>,
     pool: Arc<HttpPool>,
-    sts: Mutex<Option<StsClient>>,
 }
 
 /// The host's region is preferred: the host's account may not have enabled the queue's, and the
@@ -87,14 +94,69 @@ impl Sdk {
         let profile = &connection.profile;
         let key = format!("{profile:?} {region:?} {chosen:?} {}", pool.identity);
         services.pool().get_or_try_create(&key, || {
-            Ok(Self {
-                key: key.clone(),
+            let loader = Loader {
                 profile: connection.profile.clone(),
                 region,
                 region_of_roles: chosen,
                 pool,
+            };
+            Ok(Self {
+                key: key.clone(),
+                loader: Arc::new(loader),
+                services: services.clone(),
                 sts: Mutex::default(),
             })
+        })
+    }
+
+    /// Runs an operation of the [`Loader`], whose caller may be on a thread that extends the leases
+    /// of other tenants. The host's loads share a thread, which exists only while one is in progress.
+    async fn off_thread<T: Send + 'static>(
+        &self,
+        loading: impl Future<Output = Result<T, SinkError>> + Send + 'static,
+    ) -> Result<T, SinkError> {
+        const NAME: &str = "sqs-credentials";
+        let thread = super::shared(&self.services, NAME, || RuntimeThread::new(NAME));
+
+        // A read that hangs keeps the thread in the pool, so that retries do not start more.
+        let kept = Arc::clone(&thread);
+        let loading = Box::pin(loading).inspect(move |_| drop(kept));
+        thread.run_unless_paused(loading).await
+    }
+
+    /// A client without credentials: each request brings its caller's.
+    async fn sts(&self) -> Result<aws_sdk_sts::Client, SinkError> {
+        let lock = || self.sts.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = lock().clone();
+        if let Some(cached) = cached.filter(|it| it.built_at.elapsed() < CLIENT_LIFETIME) {
+            return Ok(cached.client);
+        }
+
+        let loader = Arc::clone(&self.loader);
+        let building = async move { Ok(without_logs(loader.sts()).await) };
+        let client = self.off_thread(building).await?;
+
+        *lock() = Some(StsClient {
+            client: client.clone(),
+            built_at: Instant::now(),
+        });
+        Ok(client)
+    }
+}
+
+impl Loader {
+    async fn identity(&self) -> Result<Credentials, SinkError> {
+        let connector = Connector::new(&self.pool);
+        let loaded = without_logs(self.run_chain(&connector)).await;
+        loaded.map(Credentials::from).map_err(|error| {
+            let mut provider = match &self.profile {
+                Some(name) => format!("the profile {name}"),
+                None => "the default chain".to_owned(),
+            };
+            if let Some(response) = connector.last_error_response() {
+                provider += &format!(" ({response})");
+            }
+            identity_failed(&error, &provider)
         })
     }
 
@@ -139,14 +201,7 @@ impl Sdk {
         }
     }
 
-    /// A client without credentials: each request brings its caller's.
     async fn sts(&self) -> aws_sdk_sts::Client {
-        let lock = || self.sts.lock().unwrap_or_else(PoisonError::into_inner);
-        let cached = lock().clone();
-        if let Some(cached) = cached.filter(|it| it.built_at.elapsed() < CLIENT_LIFETIME) {
-            return cached.client;
-        }
-
         let region = match &self.region_of_roles {
             Some(region) => Region::new(region.clone()),
             None => self.region().await,
@@ -160,13 +215,7 @@ impl Sdk {
             .http_client(Connector::new(&self.pool).client())
             .identity_cache(IdentityCache::no_cache())
             .no_credentials();
-        let client = aws_sdk_sts::Client::new(&config.load().await);
-
-        *lock() = Some(StsClient {
-            client: client.clone(),
-            built_at: Instant::now(),
-        });
-        client
+        aws_sdk_sts::Client::new(&config.load().await)
     }
 }
 
@@ -177,18 +226,9 @@ impl Backend for Sdk {
     }
 
     async fn load_identity(&self) -> Result<Credentials, SinkError> {
-        let connector = Connector::new(&self.pool);
-        let loaded = without_logs(self.run_chain(&connector)).await;
-        loaded.map(Credentials::from).map_err(|error| {
-            let mut provider = match &self.profile {
-                Some(name) => format!("the profile {name}"),
-                None => "the default chain".to_owned(),
-            };
-            if let Some(response) = connector.last_error_response() {
-                provider += &format!(" ({response})");
-            }
-            identity_failed(&error, &provider)
-        })
+        let loader = Arc::clone(&self.loader);
+        self.off_thread(async move { loader.identity().await })
+            .await
     }
 
     fn explain(&self, error: &CredentialsError) -> SinkError {
@@ -201,7 +241,10 @@ impl Backend for Sdk {
         role: &AssumeRole,
     ) -> Result<Credentials, StsError> {
         let caller = caller.for_signing().clone();
-        let sts = without_logs(self.sts()).await;
+        let sts = self
+            .sts()
+            .await
+            .map_err(|error| StsError::new(error.text()))?;
         let request = sts
             .assume_role()
             .role_arn(&role.role_arn)
