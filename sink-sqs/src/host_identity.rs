@@ -49,7 +49,8 @@ impl HostIdentity {
     /// Creates an identity whose credentials come from `provider`.
     ///
     /// The provider needs no cache. It is called on first use, before its credentials expire, and
-    /// when AWS rejects them. A call may take 15 seconds, and may run on a subscription's own thread.
+    /// when AWS rejects them. A call may take 15 seconds. It must not block, because it may run on a
+    /// thread that serves many subscriptions: use [`tokio::task::spawn_blocking`] for blocking work.
     ///
     /// If it fails, requests fail as transient. The error quotes a `CredentialsError::not_loaded` or
     /// `invalid_configuration`, and an I/O error among the causes. Any other text is withheld,

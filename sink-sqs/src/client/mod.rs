@@ -86,6 +86,12 @@ impl Client {
         self
     }
 
+    /// Returns a client for one subscription's long polls. See [`HttpPool::unshared`].
+    pub(crate) fn with_own_connections(mut self) -> Self {
+        self.pool = Arc::new(self.pool.unshared());
+        self
+    }
+
     /// Returns a client that assumes the role again, if there is one.
     pub(crate) fn with_new_session(mut self) -> Self {
         self.principal.use_new_session(&self.services);

@@ -1,7 +1,5 @@
 //! Derives the handle of another queue from an existing one.
 
-use std::sync::Arc;
-
 use dispatch_api::plugin::Problems;
 
 use crate::options::queue_url::QueueRef;
@@ -11,8 +9,8 @@ impl SqsQueue {
     /// Creates a handle for another queue from its name, ARN or URL, without network access.
     ///
     /// It has this handle's options, except for [`fifo_batches`](Self::fifo_batches). Siblings
-    /// share their credentials, their connections, and the thread behind
-    /// [`receive`](Self::receive). Each has its own [sender](Self::sender).
+    /// share their credentials, their connections and their background threads.
+    /// Each has its own [sender](Self::sender).
     ///
     /// A name means a queue in this handle's account. Requests go to this handle's endpoint. As in
     /// [`for_queue`](Self::for_queue), a URL's host applies instead, unless the option `endpoint`
@@ -35,9 +33,7 @@ impl SqsQueue {
             options.endpoint = Some(connection.endpoint().to_owned());
         }
 
-        let mut sibling = Self::new(options, &self.services)?;
-        sibling.thread = Arc::clone(&self.thread);
-        Ok(sibling)
+        Self::new(options, &self.services)
     }
 
     /// Returns what precedes the name in this handle's URL or ARN.

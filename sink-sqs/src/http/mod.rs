@@ -114,6 +114,7 @@ pub(crate) struct HttpPool {
     pub(crate) identity: String,
 }
 
+#[derive(Clone)]
 struct PoolSettings {
     needs_tls: bool,
     proxy: Option<Proxy>,
@@ -182,6 +183,18 @@ impl HttpPool {
             };
             Ok(Self::new(settings, Arc::clone(&self.roots), &identity))
         })
+    }
+
+    /// Returns a pool with the same settings and certificates, and its own connections.
+    ///
+    /// A replaced client keeps its idle connections until its last request has ended. If many long
+    /// polls shared one, each would therefore hold two connections for a part of every minute.
+    pub(crate) fn unshared(&self) -> Self {
+        Self::new(
+            self.settings.clone(),
+            Arc::clone(&self.roots),
+            &self.identity,
+        )
     }
 
     fn new(settings: PoolSettings, roots: Arc<Roots>, identity: &str) -> Self {

@@ -27,7 +27,8 @@ pub(super) struct SettleContext {
     /// retries.
     pub(super) jitter_seed: u64,
     pub(super) is_fifo: bool,
-    /// Runs the polls, extensions and settlements while the subscription or a delivery exists.
+    /// Runs the polls, extensions and settlements while the subscription or a delivery exists. The
+    /// host balances its threads by their references, so this is the subscription's only one.
     pub(super) thread: Arc<RuntimeThread>,
 }
 

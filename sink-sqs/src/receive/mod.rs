@@ -17,9 +17,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, RuntimeThread};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog};
 use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use self::api::SqsApi;
 use self::options::SourceOptions;
@@ -140,10 +141,14 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// Those messages are released if no call follows within a minute, or if the subscription is closed
 /// or dropped.
 ///
-/// A subscription works on any Tokio runtime. It polls and extends visibility timeouts on its own
-/// thread, so this work continues if a caller's runtime is blocked, becomes idle or shuts down. A
-/// settlement that has begun continues there too, unless its future is dropped. In a test with a
-/// paused clock, the subscription uses the caller's runtime instead.
+/// A subscription works on any Tokio runtime. It polls and extends visibility timeouts on one of the
+/// host's [shared threads](HostServices::shared_thread), so this work continues if a caller's runtime
+/// is blocked, becomes idle or shuts down. A settlement that has begun continues there too, unless
+/// its future is dropped. In a test with a paused clock, the subscription uses the caller's runtime
+/// instead.
+///
+/// An idle consumer needs one open file. Queues share threads if they are
+/// [siblings](Self::sibling), or are built with the same [`HostServices`].
 ///
 /// A shutdown waits for the open polls for up to `wait_ms`, or until its deadline. A message that
 /// is retried or released during that time stays hidden until the polls have ended. Otherwise one
@@ -159,8 +164,6 @@ pub struct SqsQueue {
     pub(crate) sender: Arc<OnceLock<Sender>>,
     /// Serves [`SqsQueue::receive`]. A consumer opens its own.
     subscription: Arc<Mutex<Option<Opening>>>,
-    /// Runs that subscription, and those of all siblings.
-    pub(crate) thread: Arc<RuntimeThread>,
     retried: Arc<RateLimitedLog>,
 }
 
@@ -221,7 +224,6 @@ impl SqsQueue {
             resolved_url: Arc::default(),
             sender: Arc::default(),
             subscription: Arc::default(),
-            thread: new_thread(),
             retried: Arc::default(),
         })
     }
@@ -282,12 +284,11 @@ impl SqsQueue {
         self.config.visibility_timeout
     }
 
-    /// Returns a clone that does not keep the sender, the subscription or the thread alive.
+    /// Returns a clone that does not keep the sender or the subscription alive.
     pub(crate) fn detached(&self) -> Self {
         Self {
             sender: Arc::default(),
             subscription: Arc::default(),
-            thread: new_thread(),
             ..self.clone()
         }
     }
@@ -309,24 +310,31 @@ impl SqsQueue {
     }
 
     fn api(&self) -> SqsApi {
+        self.api_over(self.client.clone())
+    }
+
+    fn api_over(&self, client: Client) -> SqsApi {
         let timeout = self.config.connection.timeout;
         let time_limit = format!("timeout_ms is {}", timeout.as_millis());
         SqsApi {
-            client: self.client.clone().with_time_limit(&time_limit),
+            client: client.with_time_limit(&time_limit),
             timeout,
             services: self.services.clone(),
             telemetry: QueueTelemetry::new(self.name()),
         }
     }
 
+    /// `polling` makes the receives. It also opens the queue, so that the first receive reuses that
+    /// connection.
     async fn open_queue(
         &self,
         plan: &SubscriptionPlan,
         wait: Duration,
+        polling: Client,
     ) -> Result<OpenedQueue, SourceError> {
         let name = self.name();
         let redrive = RedrivePolicy::declared(name, plan)?;
-        let api = self.api();
+        let api = self.api_over(polling);
         let url = match &self.config.queue {
             QueueRef::Url(url) => url.as_str().to_owned(),
             QueueRef::Name(name) => api.queue_url(name, None).await?,
@@ -346,10 +354,10 @@ impl SqsQueue {
 
         let margin = RECEIVE_MARGIN.as_secs();
         let time_limit = format!("a receive times out {margin} s after the end of its wait");
-        let client = self.client.clone().with_time_limit(&time_limit);
+        let client = api.client.with_time_limit(&time_limit);
         let receiving = SqsApi {
             client: client.with_max_reply_bytes(MAX_RECEIVED_BYTES),
-            ..api.clone()
+            ..api
         };
 
         // Without the policy, the consumer cannot tell which messages a release would dead-letter.
@@ -362,7 +370,7 @@ impl SqsQueue {
             visibility_timeout,
             attempt_limit,
             receiving,
-            api,
+            api: self.api(),
             settles_in_batches: self.config.batch_settlement || batches_groups,
             batches_groups,
         })
@@ -426,11 +434,6 @@ impl SqsQueue {
     }
 }
 
-/// The thread starts on first use.
-fn new_thread() -> Arc<RuntimeThread> {
-    Arc::new(RuntimeThread::new("source-sqs"))
-}
-
 fn suggest_visibility(denied: &SourceError) -> SourceError {
     let remedy = "to receive without sqs:GetQueueAttributes, set the option visibility_ms";
     let text = format!("{}; {remedy}", denied.text());
@@ -459,8 +462,22 @@ pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSou
 #[async_trait]
 impl Source for SqsQueue {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
-        let queue = self.open_queue(plan, self.config.wait).await?;
-        Ok(Arc::new(SqsSubscription::new(queue, new_thread())?))
+        self.check_plan(plan)?;
+
+        // The thread may end after a failed opening, and would cancel a slow load of credentials.
+        let deadline = Instant::now() + self.config.connection.timeout;
+        self.client.principal().credentials(deadline).await?;
+
+        let (queue, plan) = (self.detached(), plan.clone());
+        let opening = async move {
+            let polling = queue.client.clone().with_own_connections();
+            queue.open_queue(&plan, queue.config.wait, polling).await
+        };
+
+        // Opening on the caller's runtime would leave an idle connection there.
+        let thread = self.services.shared_thread();
+        let opened = thread.run_unless_paused(Box::pin(opening)).await?;
+        Ok(Arc::new(SqsSubscription::new(opened, thread)?))
     }
 
     fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {

@@ -57,11 +57,16 @@ pub(super) struct Opening {
 
 impl Opening {
     fn new(handle: &SqsQueue) -> Self {
-        let (queue, thread) = (handle.detached(), Arc::clone(&handle.thread));
+        let queue = handle.detached();
         let open = async move {
             let wait = queue.config.wait.max(MIN_WAIT);
-            let mut opened = queue.open_queue(&SubscriptionPlan::new(), wait).await?;
+            // The handle's connections also serve its polls, because an application may read many
+            // siblings in turn.
+            let (plan, polling) = (SubscriptionPlan::new(), queue.client.clone());
+            let mut opened = queue.open_queue(&plan, wait, polling).await?;
             opened.settles_in_batches |= queue.options.batch_settlement.is_none();
+
+            let thread = queue.services.shared_thread();
             Ok(Arc::new(SqsSubscription::new(opened, thread)?))
         };
         Self {

@@ -253,16 +253,18 @@ async fn a_denial_is_final_only_if_a_revocation_cannot_explain_it() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn fifty_siblings_share_credentials_connections_and_a_thread() {
+async fn fifty_siblings_share_credentials_connections_and_threads() {
     // The threads belong to the process.
     if std::env::var_os("SIBLINGS_CHILD").is_none() {
-        let test = "host_identity::fifty_siblings_share_credentials_connections_and_a_thread";
+        let test = "host_identity::fifty_siblings_share_credentials_connections_and_threads";
         return crate::bench::run_again(test, &[("SIBLINGS_CHILD", "1")]);
     }
     let threads = || {
         let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
         let names = tasks.flat_map(|task| std::fs::read_to_string(task.path().join("comm")));
-        names.filter(|name| name.trim() == "source-sqs").count()
+        names
+            .filter(|name| name.trim() == "dispatch-shared")
+            .count()
     };
 
     let app = App::new(session).await;
@@ -275,8 +277,9 @@ async fn fifty_siblings_share_credentials_connections_and_a_thread() {
         let batch = queue.receive_once(1, 20 * SECOND).await.unwrap();
         batch.ack().await.unwrap();
     }
-    assert_eq!((app.calls.load(SeqCst), threads()), (1, 1));
-    assert!(app.server.requests().iter().all(|it| it.connection < 10));
+    assert_eq!(app.calls.load(SeqCst), 1);
+    assert!((1..=16).contains(&threads()));
+    assert!(app.server.connections() < 10 + 2 * threads() as u64);
 
     drop(siblings);
     let ended = async {

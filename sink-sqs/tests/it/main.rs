@@ -55,8 +55,11 @@ mod slow_link;
 #[cfg(feature = "default-chain")]
 mod sources;
 mod telemetry;
+mod tenants;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+#[path = "../../../sink-testkit/tests/shared/threads.rs"]
+mod threads;
 mod tls;
 mod transport;
 #[cfg(feature = "default-chain")]
