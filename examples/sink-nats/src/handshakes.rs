@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions, ReconnectToServer, ServerAddr};
 use dispatch_api::SinkError;
-use dispatch_api::plugin::{HostServices, RuntimeThread};
+use dispatch_api::plugin::{HostServices, Pool, RuntimeThread};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::errors;
+
+const THREAD: &str = "nats-handshakes";
 
 /// The maximum number of handshakes in progress with one server. In a larger burst they would delay
 /// each other until all time out, and each could start a thread for its name lookup.
@@ -26,22 +28,21 @@ const UNRESOLVABLE_LENGTH: usize = 300;
 
 /// The handshakes of a host's links with one server.
 pub(crate) struct Handshakes {
-    /// Serves all servers of the host.
-    thread: Arc<RuntimeThread>,
+    /// Finds the host's handshake thread, which exists only while it is in use. The host's own pool
+    /// would not do, because building a sink can hold its lock.
+    threads: Arc<Pool>,
     turns: Semaphore,
 }
 
 impl Handshakes {
     pub(crate) fn shared(server: &ServerAddr, services: &HostServices) -> Arc<Self> {
-        const THREAD: &str = "nats-handshakes";
         let pool = services.pool();
-
-        let make = || Ok::<_, Infallible>(RuntimeThread::new(THREAD));
-        let Ok(thread) = pool.get_or_try_create(THREAD, make);
+        let make = || Ok::<_, Infallible>(Pool::default());
+        let Ok(threads) = pool.get_or_try_create(THREAD, make);
 
         let key = format!("{}:{}", server.host(), server.port());
         let turns = Semaphore::new(MAX_HANDSHAKES);
-        let make = || Ok::<_, Infallible>(Self { thread, turns });
+        let make = || Ok::<_, Infallible>(Self { threads, turns });
         let Ok(handshakes) = pool.get_or_try_create(&key, make);
         handshakes
     }
@@ -65,8 +66,14 @@ impl Handshakes {
         home: Arc<RuntimeThread>,
         on_end: impl Fn() + Send + Sync + 'static,
     ) -> Result<Client, SinkError> {
+        let make = || Ok::<_, Infallible>(RuntimeThread::new(THREAD));
+        let Ok(thread) = self.threads.get_or_try_create(THREAD, make);
+
+        // A read that hangs keeps the thread in the pool, so that retries do not start more.
+        let kept = Arc::clone(&thread);
         let connecting = connect_once(server.clone(), options, on_end);
         let handshake = async move {
+            let _kept = kept;
             // This future owns `home`, because a timer panics if its runtime ends during a poll.
             let (runtime, mut connecting) = (home.handle()?, Box::pin(connecting));
             let connected = poll_fn(|cx| {
@@ -75,7 +82,7 @@ impl Handshakes {
             });
             connected.await
         };
-        self.thread.run(handshake).await
+        thread.run(handshake).await
     }
 }
 

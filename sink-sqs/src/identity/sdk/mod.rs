@@ -3,6 +3,7 @@
 mod connector;
 mod errors;
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +19,7 @@ use aws_config::{BehaviorVersion, Region};
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{self, ProvideCredentials as _};
 use dispatch_api::SinkError;
-use dispatch_api::plugin::{HostServices, Problems, RuntimeThread};
+use dispatch_api::plugin::{HostServices, Pool, Problems, RuntimeThread};
 use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
@@ -39,10 +40,14 @@ const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 /// The environment variable that selects where roles are assumed.
 const STS_REGION: &str = "AWS_STS_REGION";
 
+const THREAD: &str = "sqs-credentials";
+
 pub(super) struct Sdk {
     key: String,
     loader: Arc<Loader>,
-    services: HostServices,
+    /// Finds the host's thread for loads. The host's own pool would not do, because building a sink
+    /// can hold its lock.
+    threads: Arc<Pool>,
     sts: Mutex<Option<StsClient>>,
 }
 
@@ -91,6 +96,7 @@ impl Sdk {
             return Err(problems);
         }
 
+        let threads = super::shared(services, THREAD, Pool::default);
         let profile = &connection.profile;
         let key = format!("{profile:?} {region:?} {chosen:?} {}", pool.identity);
         services.pool().get_or_try_create(&key, || {
@@ -103,7 +109,7 @@ impl Sdk {
             Ok(Self {
                 key: key.clone(),
                 loader: Arc::new(loader),
-                services: services.clone(),
+                threads,
                 sts: Mutex::default(),
             })
         })
@@ -115,8 +121,8 @@ impl Sdk {
         &self,
         loading: impl Future<Output = Result<T, SinkError>> + Send + 'static,
     ) -> Result<T, SinkError> {
-        const NAME: &str = "sqs-credentials";
-        let thread = super::shared(&self.services, NAME, || RuntimeThread::new(NAME));
+        let make = || Ok::<_, Infallible>(RuntimeThread::new(THREAD));
+        let Ok(thread) = self.threads.get_or_try_create(THREAD, make);
 
         // A read that hangs keeps the thread in the pool, so that retries do not start more.
         let kept = Arc::clone(&thread);
