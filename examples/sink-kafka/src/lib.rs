@@ -23,6 +23,20 @@
 //! A sink has up to 4,096 records and 2 MiB of bodies in flight. The time that a delivery waits for
 //! these limits does not count toward `timeout_ms`.
 //!
+//! ### Shared producers
+//!
+//! Sinks of one `HostServices` share up to eight producers if they have the same `brokers`,
+//! `properties`, `timeout_ms` and `max_message_bytes`, and if the files that their properties name had
+//! the same contents when they were built. Up to eight topics each have their own producer.
+//!
+//! The limits `queue.buffering.max.*` apply to each sink, and a drain waits only for the sink's own
+//! records. When a producer has more work than it can finish within `timeout_ms`, its topics take
+//! turns, and a delivery that has waited too long fails with `QueueFull`.
+//!
+//! A sink that is dropped discards its unsent records if it has a producer to itself. Otherwise they
+//! can be stored until they time out. The host's other sinks for that topic wait for them, so that
+//! a swap does not reorder records.
+//!
 //! ### Sink errors
 //!
 //! The record was not stored, unless the table says that the outcome is unknown.
@@ -38,7 +52,7 @@
 //! | `PolicyViolation` | config | A broker policy forbids the record. |
 //! | `UnsupportedVersion` | config | Use Kafka 0.11 or later. |
 //! | `InvalidConfiguration` | config | Correct `properties`. |
-//! | `QueueFull` | retry after | Raise `queue.buffering.max.messages` (default 4096) or `queue.buffering.max.kbytes` (default 131072). |
+//! | `QueueFull` | retry after | Raise `queue.buffering.max.messages` (default 4096) or `queue.buffering.max.kbytes` (default 131072). If the error says that the producer is busy, raise `timeout_ms`. |
 //! | `Throttled` | retry after | Raise the client's quota. |
 //! | `NotEnoughReplicas` | transient | Restore the missing replicas. The outcome is unknown if the leader has the record. |
 //! | `Timeout` | transient | Check the brokers, the network, and that the topic has `min.insync.replicas` replicas in sync. The outcome is unknown. |
@@ -199,8 +213,10 @@
 //! - Brokers older than 0.11 may create a missing topic.
 //! - An unresponsive connection is closed after `socket.timeout.ms` (60 seconds). Until then, a
 //!   source receives nothing through it.
-//! - Each sink has its own producer, connections and threads. If the options contain `{tenant_id}`,
-//!   so does each active tenant.
+//! - A slow broker or a fatal error affects the whole producer. It can therefore fail a few sends to
+//!   the other topics that [share it](#shared-producers), with a transient error.
+//! - Tenants with their own credentials share no producer.
+//! - After a topic is deleted and created again, its sends can time out for about a minute.
 
 mod client;
 mod client_config;
