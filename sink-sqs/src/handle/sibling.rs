@@ -9,8 +9,8 @@ impl SqsQueue {
     /// Creates a handle for another queue from its name, ARN or URL, without network access.
     ///
     /// It has this handle's options, except for [`fifo_batches`](Self::fifo_batches). Siblings
-    /// share their credentials, their connections and their background threads.
-    /// Each has its own [sender](Self::sender).
+    /// share their credentials, their connections and their background threads. Each has its own
+    /// [sender](Self::sender).
     ///
     /// A name means a queue in this handle's account. Requests go to this handle's endpoint. As in
     /// [`for_queue`](Self::for_queue), a URL's host applies instead, unless the option `endpoint`

@@ -15,7 +15,7 @@ use sink_sqs::{HostIdentity, QueueOptions, SqsQueue};
 use sink_testkit::sqs::Operation;
 use tokio::sync::Semaphore;
 
-use crate::consuming::{Consuming, make, receive, receive_one};
+use crate::consuming::{Consuming, SECOND, make, receive, receive_one};
 use crate::threads::Threads;
 use crate::wait::{eventually, until};
 
@@ -129,6 +129,8 @@ async fn a_slow_load_of_credentials_outlives_the_opening_that_began_it() {
     let plan = SubscriptionPlan::new();
 
     handle.open(&plan).await.unwrap_err();
+    // This gives the unused thread time to end.
+    tokio::time::sleep(SECOND / 5).await;
     gate.add_permits(1);
 
     eventually(async || handle.open(&plan).await).await;
