@@ -1,5 +1,6 @@
 //! The plain Kafka producer, and librdkafka's mock cluster.
 
+use std::thread::sleep;
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -13,6 +14,9 @@ use super::plan::{Plan, SOURCE, body, tenant_id};
 use crate::Failure;
 
 const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The mock discards its wake-ups just after it has completed a command. A command that follows at
+/// once can thus wait for the mock's next poll, a second later.
+const COMMAND_PAUSE: Duration = Duration::from_micros(100);
 
 pub(super) struct Plain {
     producer: FutureProducer,
@@ -56,10 +60,13 @@ impl Cluster {
         for tenant in 0..plan.tenants {
             let topic = tenant_id(tenant);
             mock.create_topic(&topic, partitions, brokers)?;
+            sleep(COMMAND_PAUSE);
+
             // The mock would choose at random, and trials would differ.
             for partition in 0..partitions {
                 let leader = (i32::try_from(tenant)? + partition) % brokers + 1;
                 mock.partition_leader(&topic, partition, Some(leader))?;
+                sleep(COMMAND_PAUSE);
             }
         }
 
