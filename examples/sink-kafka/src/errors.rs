@@ -175,14 +175,23 @@ pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
     }
 }
 
-/// Returns the error for a record that waited too long to enter a working producer. Nothing was sent.
+/// Returns the error for a record that waited too long to enter a working producer.
 pub(crate) fn overloaded(topic: &str) -> SinkError {
-    let text = format!(
-        "topic `{topic}`: the producer is busy with earlier records: raise timeout_ms, or send to \
-         fewer topics at once"
-    );
+    let cause = "the producer is busy with the records of this and other topics: raise timeout_ms, \
+                 or send to fewer partitions at once";
+    not_admitted(topic, cause)
+}
+
+/// Returns the error for a record that waited too long for those in another producer.
+pub(crate) fn held_back(topic: &str) -> SinkError {
+    let cause = "earlier records of a replaced sink or producer are still unconfirmed, and go first: \
+                 this ends when they time out";
+    not_admitted(topic, cause)
+}
+
+fn not_admitted(topic: &str, cause: &str) -> SinkError {
     // The topic keeps its position in the line, so a growing backoff would only waste its turn.
-    let delay = Duration::from_secs(1);
+    let (delay, text) = (Duration::from_secs(1), format!("topic `{topic}`: {cause}"));
     SinkError::retry_after(delay, Outcome::NotStored, "QueueFull", text)
 }
 

@@ -28,6 +28,7 @@
 //! Sinks of one `HostServices` share up to eight producers if they have the same `brokers`,
 //! `properties`, `timeout_ms` and `max_message_bytes`, and if the files that their properties name had
 //! the same contents when they were built. Up to eight topics each have their own producer.
+//! Records that are resent singly after a rejection use a second set of up to eight producers.
 //!
 //! The limits `queue.buffering.max.*` apply to each sink, and a drain waits only for the sink's own
 //! records. When a producer has more work than it can finish within `timeout_ms`, its topics take
@@ -217,6 +218,8 @@
 //!   the other topics that [share it](#shared-producers), with a transient error.
 //! - Tenants with their own credentials share no producer.
 //! - After a topic is deleted and created again, its sends can time out for about a minute.
+//! - If one partition keeps timing out for a minute, the topic's other partitions pause once, for up
+//!   to `timeout_ms`.
 
 mod client;
 mod client_config;

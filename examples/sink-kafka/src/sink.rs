@@ -113,9 +113,12 @@ impl Publish for KafkaPublisher {
         Ok(match offset {
             // The brokers recognized a duplicate, and do not report the offset of the original.
             i64::MIN..=-1 => Receipt::new(),
-            _ => Receipt::new()
-                .with_provider_id(format!("{}/{partition}/{offset}", self.client.topic))
-                .with_sequence(offset.to_string()),
+            _ => {
+                // Unlike `format!`, `join` allocates once.
+                let (partition, offset) = (partition.to_string(), offset.to_string());
+                let id = [&*self.client.topic, &partition, &offset].join("/");
+                Receipt::new().with_provider_id(id).with_sequence(offset)
+            }
         })
     }
 

@@ -38,7 +38,8 @@ macro_rules! options_with_connection {
                 #[schemars(range(min = 1, max = 300_000))]
                 pub timeout_ms: Option<u64>,
                 /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,
-                /// default 2000 or `timeout_ms`, if that is less.
+                /// default 2000 or `timeout_ms`, if that is less. If many connections open together, each
+                /// may first wait as long for its turn.
                 #[schemars(range(min = 1, max = 300_000))]
                 pub connect_timeout_ms: Option<u64>,
                 /// An authentication token. Cannot be combined with `user` or `credentials_file`.

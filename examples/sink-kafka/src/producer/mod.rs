@@ -11,6 +11,7 @@
 //! | `leftovers` | Keeps a topic's records in order when they change producers |
 
 mod backlog;
+mod headers;
 mod leftovers;
 mod native;
 mod record;

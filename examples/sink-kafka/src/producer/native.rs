@@ -120,7 +120,7 @@ impl NativeProducer {
             payload: record.payload.as_deref(),
             key: record.key.as_deref(),
             timestamp: record.timestamp,
-            headers: Some(record.headers.clone()),
+            headers: Some(record.headers.to_native()),
             delivery_opaque: Box::new(ticket),
         });
         sent.map_err(|(error, record)| Rejected {

@@ -4,7 +4,8 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use rdkafka::message::{Header, OwnedHeaders};
+
+use super::headers::Headers;
 
 /// An encoded record, ready for the producer.
 #[derive(Clone)]
@@ -14,7 +15,7 @@ pub struct Record {
     pub(super) key: Option<Bytes>,
     /// `None` is a tombstone.
     pub(super) payload: Option<Bytes>,
-    pub(super) headers: OwnedHeaders,
+    pub(super) headers: Headers,
     /// In Unix milliseconds. With `None`, librdkafka uses the current time.
     pub(crate) timestamp: Option<i64>,
     /// With `None`, the key selects the partition.
@@ -28,12 +29,12 @@ impl Record {
         headers: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
     ) -> Self {
         let mut size = key.iter().chain(&payload).map(Bytes::len).sum();
-        let headers = headers.into_iter();
-        let mut all = OwnedHeaders::new_with_capacity(headers.size_hint().0);
-        for (key, value) in headers {
-            size += key.len() + value.map_or(0, <[u8]>::len);
-            all = all.insert(Header { key, value });
+        let mut all = Headers::new();
+        for (name, value) in headers {
+            size += name.len() + value.map_or(0, <[u8]>::len);
+            all.push(name, value);
         }
+
         Self {
             size,
             key,

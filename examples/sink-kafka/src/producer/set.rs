@@ -28,6 +28,15 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns how long a record waits for others to fill its batch. librdkafka knows the property's
+    /// default and its other name.
+    pub(super) fn linger(&self) -> Duration {
+        let millis = self.config.create_native_config();
+        let millis = millis.and_then(|config| config.get("linger.ms")).ok();
+        let millis = millis.and_then(|millis| millis.parse::<f64>().ok());
+        Duration::try_from_secs_f64(millis.unwrap_or_default() / 1e3).unwrap_or_default()
+    }
+
     /// Identifies the settings, including their secrets and the files that they depend on.
     fn fingerprint(&self, services: &HostServices) -> Fingerprint {
         // `config_map` masks secrets, so it can supply only the names.
@@ -116,4 +125,23 @@ impl Drop for Membership {
 fn share<T: Send + Sync + 'static>(pool: &Pool, key: &str, make: impl FnOnce() -> T) -> Arc<T> {
     let Ok(shared) = pool.get_or_try_create(key, || Ok::<_, Infallible>(make()));
     shared
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_linger_time_has_two_names_and_a_default() {
+        for (name, value, micros) in [
+            ("client.id", "any", 5_000),
+            ("linger.ms", "0.5", 500),
+            ("queue.buffering.max.ms", "700", 700_000),
+        ] {
+            let mut config = ClientConfig::new();
+            config.set(name, value);
+            let timeout = Duration::from_secs(5);
+            assert_eq!(Settings { config, timeout }.linger().as_micros(), micros);
+        }
+    }
 }

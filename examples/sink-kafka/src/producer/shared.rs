@@ -34,8 +34,13 @@ pub(super) struct SharedProducer {
 impl SharedProducer {
     pub(super) fn new(settings: Arc<Settings>, thread: Arc<RuntimeThread>) -> Arc<Self> {
         let handshake_errors = HandshakeErrors::default();
+        let state = State::new(
+            settings.timeout,
+            settings.linger(),
+            handshake_errors.clone(),
+        );
         Arc::new(Self {
-            state: Mutex::new(State::new(settings.timeout, handshake_errors.clone())),
+            state: Mutex::new(state),
             settings,
             handshake_errors,
             thread,

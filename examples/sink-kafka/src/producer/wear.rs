@@ -1,6 +1,7 @@
 //! Decides when a producer that still works must be replaced.
 
 use std::collections::{BTreeMap, HashSet};
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +26,16 @@ const MAX_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 pub(super) struct Wear {
     failures: usize,
     known_topics: HashSet<Arc<str>>,
-    /// When each partition that has stored nothing since first timed out.
-    timing_out: BTreeMap<(TopicId, i32), Instant>,
+    /// The partitions that have stored nothing since a timeout.
+    timing_out: BTreeMap<(TopicId, i32), TimingOut>,
     has_stale_leader: bool,
+}
+
+enum TimingOut {
+    Since(Instant),
+    /// A new producer has not helped, so the cause is another. Each further replacement would only
+    /// delay the healthy partitions.
+    DespiteReplacement,
 }
 
 impl Wear {
@@ -38,12 +46,24 @@ impl Wear {
             || self.has_stale_leader
     }
 
+    /// Starts again for a new producer.
+    pub(super) fn reset(&mut self) {
+        let mut timing_out = take(&mut self.timing_out);
+        for state in timing_out.values_mut() {
+            *state = TimingOut::DespiteReplacement;
+        }
+        *self = Self {
+            timing_out,
+            ..Self::default()
+        };
+    }
+
     pub(super) fn record_lookup(&mut self, name: &Arc<str>) {
         self.known_topics.insert(Arc::clone(name));
     }
 
-    /// Records that the brokers report no leader, which explains the topic's timeouts.
-    pub(super) fn record_no_leader(&mut self, topic: TopicId) {
+    /// Forgets the timeouts of a topic that has no leader, or that has left.
+    pub(super) fn forget_timeouts(&mut self, topic: TopicId) {
         self.timing_out.retain(|(other, _), _| *other != topic);
     }
 
@@ -56,8 +76,10 @@ impl Wear {
     }
 
     pub(super) fn record_timeout(&mut self, topic: TopicId, partition: i32, now: Instant) {
-        let since = *self.timing_out.entry((topic, partition)).or_insert(now);
-        self.has_stale_leader |= now - since >= MAX_TIMEOUT_PERIOD;
+        let state = self.timing_out.entry((topic, partition));
+        if let TimingOut::Since(since) = state.or_insert(TimingOut::Since(now)) {
+            self.has_stale_leader |= now - *since >= MAX_TIMEOUT_PERIOD;
+        }
     }
 }
 
@@ -89,12 +111,13 @@ mod tests {
 
     #[test]
     fn a_producer_is_replaced_when_a_partition_keeps_timing_out_despite_its_leader() {
-        let cases: [(fn(&mut Wear), bool); 5] = [
+        type Event = fn(&mut Wear);
+        let cases: [(Event, bool); 5] = [
             (|_| {}, true),
             (|wear| wear.record_success(TOPIC, 1), true),
-            (|wear| wear.record_no_leader(TopicId(2)), true),
+            (|wear| wear.forget_timeouts(TopicId(2)), true),
             (|wear| wear.record_success(TOPIC, 0), false),
-            (|wear| wear.record_no_leader(TOPIC), false),
+            (|wear| wear.forget_timeouts(TOPIC), false),
         ];
         for (index, (meanwhile, is_worn)) in cases.into_iter().enumerate() {
             let (mut wear, start) = (Wear::default(), Instant::now());
@@ -106,5 +129,18 @@ mod tests {
             wear.record_timeout(TOPIC, 0, start + MAX_TIMEOUT_PERIOD);
             assert_eq!(wear.is_worn(1), is_worn, "case {index}");
         }
+    }
+
+    #[test]
+    fn a_partition_that_stays_broken_causes_only_one_replacement_until_it_has_worked() {
+        let (mut wear, start) = (Wear::default(), Instant::now());
+        let replacements = (0..20).filter(|minute| {
+            if *minute == 10 {
+                wear.record_success(TOPIC, 0);
+            }
+            wear.record_timeout(TOPIC, 0, start + MAX_TIMEOUT_PERIOD * *minute);
+            wear.is_worn(1).then(|| wear.reset()).is_some()
+        });
+        assert_eq!(Vec::from_iter(replacements), [1, 11]);
     }
 }

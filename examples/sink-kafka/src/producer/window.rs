@@ -32,12 +32,16 @@ pub(super) struct Admission {
 
 pub(super) struct Window {
     timeout: Duration,
+    /// How long a record waits for its batch. That uses none of the brokers' capacity.
+    linger: Duration,
     brokers: u64,
     /// The number of unfinished records or lookups in each turn.
     unfinished: BTreeMap<Turn, usize>,
     next: u64,
     /// The turns that one broker completes in an eighth of the timeout, at the last record's latency.
     quick_turns: u64,
+    /// The shortest latency, which approximates the round trip.
+    fastest: Duration,
     /// Twice the shortest latency, which is learned again after each stall.
     patience: Duration,
     /// When a turn last began or succeeded.
@@ -45,13 +49,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(timeout: Duration) -> Self {
+    pub(super) fn new(timeout: Duration, linger: Duration) -> Self {
         Self {
             timeout,
+            linger,
             brokers: 1,
             unfinished: BTreeMap::new(),
             next: 0,
             quick_turns: 0,
+            fastest: timeout,
             patience: timeout,
             active_at: Instant::now(),
         }
@@ -61,7 +67,7 @@ impl Window {
     pub(super) fn reset(&mut self) {
         *self = Self {
             next: self.next,
-            ..Self::new(self.timeout)
+            ..Self::new(self.timeout, self.linger)
         };
     }
 
@@ -115,20 +121,24 @@ impl Window {
 
     /// Records that the brokers have responded to a request.
     pub(super) fn record_response(&mut self, latency: Duration, now: Instant) {
+        self.fastest = self.fastest.min(latency);
         self.patience = self.patience.min(MIN_PATIENCE.max(2 * latency));
         self.active_at = now;
     }
 
     /// Like [`Window::record_response`], for a record. A lookup says too little about the capacity.
     pub(super) fn record_stored(&mut self, latency: Duration, now: Instant) {
-        let budget = self.timeout * REQUESTS_IN_FLIGHT / 8;
-        self.quick_turns = budget.div_duration_f64(latency) as u64;
         self.record_response(latency, now);
+
+        // A record that joins a batch late lingers for less.
+        let at_broker = latency.saturating_sub(self.linger).max(self.fastest);
+        let budget = self.timeout * REQUESTS_IN_FLIGHT / 8;
+        self.quick_turns = budget.div_duration_f64(at_broker) as u64;
     }
 
     /// Returns the time at which the unfinished turns count as stalled.
     pub(super) fn stalls_at(&self) -> Instant {
-        self.active_at + self.patience
+        self.active_at + self.linger + self.patience
     }
 
     /// Stops waiting for the unfinished turns. The producer has been idle, so they wait for something
@@ -155,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_capacity_follows_the_brokers_and_the_latest_latency() {
-        let mut window = Window::new(TIMEOUT);
+        let mut window = Window::new(TIMEOUT, Duration::ZERO);
         for (brokers, latency, turns) in [(1, 5, 625), (1, 100, 31), (1, 900, 16), (3, 100, 48)] {
             window.set_brokers(brokers);
             window.record_stored(ms(latency), Instant::now());
@@ -167,8 +177,20 @@ mod tests {
     }
 
     #[test]
+    fn lingering_counts_neither_as_load_nor_as_a_stall() {
+        for (round_trip, latency, turns) in [(5, 505, 625), (100, 600, 31), (100, 150, 31)] {
+            let (mut window, now) = (Window::new(TIMEOUT, ms(500)), Instant::now());
+            window.record_response(ms(round_trip), now);
+            window.record_stored(ms(latency), now);
+
+            assert_eq!(fill(&mut window, now).len(), turns, "{latency} ms");
+            assert_eq!(window.stalls_at(), now + ms(750));
+        }
+    }
+
+    #[test]
     fn the_window_moves_only_when_all_records_of_its_oldest_turn_have_finished() {
-        let mut window = Window::new(TIMEOUT);
+        let mut window = Window::new(TIMEOUT, Duration::ZERO);
         let turns = fill(&mut window, Instant::now());
         window.join(turns[0]);
 
@@ -180,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_stall_is_skipped_quickly_among_responses_and_ever_more_slowly_without_them() {
-        let (mut window, now) = (Window::new(TIMEOUT), Instant::now());
+        let (mut window, now) = (Window::new(TIMEOUT, Duration::ZERO), Instant::now());
         for (latency, patience) in [
             (None, 5_000),
             (Some(200), 400),

@@ -20,6 +20,7 @@ mod consuming;
 mod fixture;
 #[path = "../conformance/listener.rs"]
 mod listener;
+mod neighbors;
 #[path = "../conformance/producing.rs"]
 mod producing;
 mod recreated;
@@ -116,6 +117,7 @@ fn main() -> ExitCode {
         let mut trials = until_empty::trials(&topics, adapter.secure.as_ref());
         trials.extend(recreated::trials(&topics));
         trials.extend(clients::trials(&topics, adapter.secure.as_ref()));
+        trials.push(neighbors::trial(&topics));
         trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));
         if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {

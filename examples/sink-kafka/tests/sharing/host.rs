@@ -80,10 +80,12 @@ pub(crate) async fn check(sink: &KafkaSink) -> Result<(), SinkError> {
     sink.check(after(20_000)).await.unwrap()
 }
 
+pub(crate) fn envelope() -> Envelope {
+    HostServices::new().new_envelope("shop", "{}")
+}
+
 pub(crate) async fn send(sink: &KafkaSink) -> Result<Receipt, SinkError> {
-    let id = HostServices::new().new_envelope_id();
-    let envelope = Envelope::new(id, "shop", 1_767_225_600_123, "{}");
-    sink.deliver(&envelope, &DeliveryContext::direct()).await
+    sink.deliver(&envelope(), &DeliveryContext::direct()).await
 }
 
 /// Sends a record, and returns its offset.

@@ -1,11 +1,11 @@
 //! Tests what becomes of a record that a replaced sink leaves in its producer.
 
-use dispatch_api::Sink as _;
+use dispatch_api::{DeliveryContext, Outcome, Sink as _};
 use futures_util::FutureExt as _;
 use serde_json::json;
 use sink_kafka::KafkaSink;
 
-use crate::host::{Host, Mock, after, check, send, store};
+use crate::host::{Host, Mock, after, check, envelope, send, store};
 
 /// Leaves a record in the producer, where it waits for a leader.
 async fn abandon_a_record(host: &Host, sink: &KafkaSink) {
@@ -43,6 +43,22 @@ async fn an_abandoned_record_is_never_stored_behind_those_of_the_next_sink() {
         let case = format!("shared: {is_shared}, successor: {successor}");
         assert_eq!(store(&new).await, abandoned_records_stored, "{case}");
     }
+}
+
+#[tokio::test]
+async fn a_record_whose_delivery_has_timed_out_is_not_overtaken_through_another_sink() {
+    let host = Host::start(json!({"timeout_ms": 60_000})).await;
+    host.mock.create_topic("hooks", 1, 1).unwrap();
+    let old = host.sink_with("hooks", &json!({"properties": {"linger.ms": 1_500}}));
+    let new = host.sink("hooks");
+    tokio::try_join!(check(&old), check(&new)).unwrap();
+
+    let brief = DeliveryContext::direct().with_deadline(after(500));
+    let result = old.deliver(&envelope(), &brief).await;
+
+    // On a busy machine, the deadline can pass before the record has entered the producer.
+    let is_not_stored = result.is_err_and(|error| error.outcome() == Outcome::NotStored);
+    assert_eq!(store(&new).await, usize::from(!is_not_stored));
 }
 
 #[tokio::test]

@@ -55,6 +55,8 @@ impl State {
     /// Ends a record's wait at its deadline. If it has not entered, its caller gets an error.
     pub(in crate::producer) fn expire(&mut self, id: TopicId, number: Option<u64>) {
         let Some(number) = number.filter(|it| self.topic(id).waiting.contains_key(it)) else {
+            // The record can still be stored, and its retry may use another sink.
+            self.topic(id).set_aside();
             self.topic(id).found = None;
             return self.join_line(id);
         };
@@ -69,17 +71,36 @@ impl State {
     /// Returns the client if the record need not wait.
     fn ready_client(&self, id: TopicId, record: &Record) -> Option<Arc<NativeProducer>> {
         let (client, topic) = (self.client.as_ref()?, &self.topics[&id]);
-        let partitions = topic.found?.partitions;
         let has_turn = !self.is_shared()
             || (self.line.is_empty() && self.window.has_room())
-            || (topic.turns).contains_key(&record.likely_partition(partitions));
+            || topic.has_turn_for(record);
 
-        let is_next = topic.waiting.is_empty() && !topic.is_held_back(client);
+        let is_next =
+            topic.found.is_some() && topic.waiting.is_empty() && !topic.is_held_back(client);
         (has_turn && is_next).then(|| Arc::clone(client))
     }
 
+    /// Like [`State::enter`], for a record that has waited.
+    pub(super) fn enter_waiting(
+        &mut self,
+        id: TopicId,
+        client: &Arc<NativeProducer>,
+        number: u64,
+        waiting: Waiting,
+    ) {
+        let (record, slot, caller) = (&waiting.record, waiting.slot, waiting.caller);
+        if let Err(Rejected { code, ticket }) = self.enter(id, client, record, slot, caller) {
+            let waiting = Waiting {
+                slot: ticket.slot,
+                caller: ticket.caller,
+                ..waiting
+            };
+            self.handle_rejection(id, client, number, waiting, code);
+        }
+    }
+
     /// Gives a record to the client.
-    pub(super) fn enter(
+    fn enter(
         &mut self,
         id: TopicId,
         client: &Arc<NativeProducer>,
@@ -137,7 +158,7 @@ impl State {
     }
 
     /// Fails a record that the client did not accept, unless a lookup or a new client may help.
-    pub(super) fn handle_rejection(
+    fn handle_rejection(
         &mut self,
         id: TopicId,
         client: &NativeProducer,

@@ -1,6 +1,6 @@
 //! Serves the topics that wait for a turn, in the order of their ranks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,14 @@ use std::time::Duration;
 use dispatch_api::SinkError;
 use tokio::time::Instant;
 
-use super::topic::{Need, Topic, TopicId, Waiting};
+use super::topic::{Need, Topic, TopicId};
 use super::{Lookup, State};
 use crate::errors;
-use crate::producer::native::{NativeProducer, Rejected};
+use crate::producer::native::NativeProducer;
+
+/// The turns that a topic at the front of the line gets even if they exceed the window. A topic with
+/// more busy partitions must not make its neighbors wait for all of them.
+const TURNS_PER_VISIT: usize = 8;
 
 /// The interval at which a topic checks whether its records in another producer have ended.
 const HELD_INTERVAL: Duration = Duration::from_millis(10);
@@ -77,32 +81,34 @@ impl State {
         self.needs_task |= self.line.len() == 1 || self.has_room();
     }
 
-    /// Lets the records of the topic at the front of the line enter the client.
+    /// Lets the records of the topic at the front of the line enter the client. Those of its further
+    /// partitions go to the back of the line.
     fn serve(&mut self, id: TopicId, client: &Arc<NativeProducer>, now: Instant) {
         if self.is_shared() && self.window.is_crowded() {
             self.fail_if_late(id, now);
         }
 
+        let max_turns = self.topic(id).turns.len() + TURNS_PER_VISIT;
+        let mut deferred = BTreeMap::new();
         while self.topic(id).found.is_some()
             && let Some((number, waiting)) = self.topic(id).waiting.pop_first()
         {
-            // The caller may be on an idle runtime, where its timer does not run.
+            let topic = &self.topics[&id];
             if now >= waiting.deadline {
+                // The caller may be on an idle runtime, where its timer does not run.
                 waiting.fail(self.still_waiting(id, number));
-                continue;
-            }
-
-            self.topic(id).rank = None;
-            let (record, slot, caller) = (&waiting.record, waiting.slot, waiting.caller);
-            if let Err(Rejected { code, ticket }) = self.enter(id, client, record, slot, caller) {
-                let waiting = Waiting {
-                    slot: ticket.slot,
-                    caller: ticket.caller,
-                    ..waiting
-                };
-                self.handle_rejection(id, client, number, waiting, code);
+            } else if self.has_room()
+                || topic.turns.len() < max_turns
+                || topic.has_turn_for(&waiting.record)
+            {
+                self.topic(id).rank = None;
+                self.enter_waiting(id, client, number, waiting);
+            } else {
+                deferred.insert(number, waiting);
             }
         }
+
+        self.topic(id).waiting.append(&mut deferred);
         self.join_line(id);
     }
 
@@ -119,9 +125,12 @@ impl State {
     /// Returns the error for a record or a check that could not be served in time.
     pub(in crate::producer) fn still_waiting(&self, id: TopicId, number: u64) -> SinkError {
         let name = &self.topics[&id].name;
-        match self.responded_after >= number {
-            true => errors::overloaded(name),
-            false => self.handshake_errors.no_response(name, None),
+        if self.held.contains(&id) {
+            errors::held_back(name)
+        } else if self.responded_after >= number {
+            errors::overloaded(name)
+        } else {
+            self.handshake_errors.no_response(name, None)
         }
     }
 }

@@ -94,7 +94,7 @@ impl State {
     fn learn(&mut self, lookup: &Lookup, found: &Result<Found, SinkError>) {
         let id = lookup.topic;
         if !found.as_ref().is_ok_and(|found| found.has_leaders) {
-            self.wear.record_no_leader(id);
+            self.wear.forget_timeouts(id);
         }
         if let Ok(found) = found {
             self.window.set_brokers(found.brokers);

@@ -2,7 +2,7 @@
 //!
 //! A record enters at once if its topic has been found and the [`Window`] has room. Otherwise it
 //! waits outside, where it can still fail as not stored, and its topic joins the line. When a topic
-//! reaches the front, all its records enter together.
+//! reaches the front, the records of several partitions enter together.
 
 mod entry;
 mod line;
@@ -50,13 +50,17 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(timeout: Duration, handshake_errors: HandshakeErrors) -> Self {
+    pub(super) fn new(
+        timeout: Duration,
+        linger: Duration,
+        handshake_errors: HandshakeErrors,
+    ) -> Self {
         Self {
             timeout,
             handshake_errors,
             client: None,
             wear: Wear::default(),
-            window: Window::new(timeout),
+            window: Window::new(timeout, linger),
             topics: BTreeMap::new(),
             line: BTreeMap::new(),
             held: BTreeSet::new(),
@@ -79,6 +83,7 @@ impl State {
 
     pub(super) fn remove_topic(&mut self, id: TopicId) {
         self.topics.remove(&id);
+        self.wear.forget_timeouts(id);
         self.needs_task |= !self.line.is_empty() && self.has_room();
         self.replace_worn_client();
     }
@@ -119,7 +124,7 @@ impl State {
     /// Gives up the client. It stays open until it has reported its records.
     pub(super) fn replace_client(&mut self) {
         self.client = None;
-        self.wear = Wear::default();
+        self.wear.reset();
         self.window.reset();
 
         for id in Vec::from_iter(self.topics.keys().copied()) {

@@ -74,14 +74,14 @@ impl State {
         }
 
         self.wear.record_failure();
-        if code == Code::MessageTimedOut {
-            self.wear.record_timeout(id, partition, Instant::now());
-        }
         // librdkafka reports a missing topic as a timeout.
         if (code == Code::MessageTimedOut || errors::is_config(code))
             && let Some(topic) = self.topics.get_mut(&id)
         {
             topic.found = None;
+            if code == Code::MessageTimedOut {
+                self.wear.record_timeout(id, partition, Instant::now());
+            }
         }
         self.replace_worn_client();
         code

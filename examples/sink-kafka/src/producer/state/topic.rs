@@ -80,6 +80,12 @@ impl Topic {
         (has_records && is_found).then_some(Need::Entry)
     }
 
+    /// Whether the record can join a turn that has begun.
+    pub(super) fn has_turn_for(&self, record: &Record) -> bool {
+        let partition = self.found.map(|it| record.likely_partition(it.partitions));
+        partition.is_some_and(|partition| self.turns.contains_key(&partition))
+    }
+
     /// Whether the topic must wait for its records in another producer.
     pub(super) fn is_held_back(&self, client: &Arc<NativeProducer>) -> bool {
         self.leftovers.could_be_overtaken_by(client)
