@@ -102,3 +102,10 @@ pub(super) fn body() -> String {
     let bytes = workload::body(HOOK_BYTES, &mut fastrand::Rng::with_seed(0));
     String::from_utf8_lossy(&bytes).into_owned()
 }
+
+/// Waits for a round trip. Even a sleep of zero would wait for the timer's next millisecond.
+pub(super) async fn delay(round_trip: Duration) {
+    if !round_trip.is_zero() {
+        tokio::time::sleep(round_trip).await;
+    }
+}

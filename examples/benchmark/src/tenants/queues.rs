@@ -11,8 +11,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::load::Producer;
-use super::plan::{Plan, tenant_of};
-use super::server::delay;
+use super::plan::{Plan, delay, tenant_of};
 use crate::Failure;
 use crate::consume::stored::Stored;
 use crate::listener::Handler;

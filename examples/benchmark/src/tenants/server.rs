@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::case::Case;
 #[cfg(feature = "kafka")]
 use super::kafka::Cluster;
-use super::plan::Plan;
+use super::plan::{Plan, delay};
 use super::queues::Queues;
 #[cfg(feature = "nats")]
 use super::{nats, plan::tenant_id};
@@ -115,13 +115,6 @@ impl Server {
             #[cfg(feature = "kafka")]
             Backend::Kafka(cluster) => Some(cluster.stored()?),
         })
-    }
-}
-
-/// Even a sleep of zero would wait for the timer's next millisecond.
-pub(super) async fn delay(round_trip: Duration) {
-    if !round_trip.is_zero() {
-        tokio::time::sleep(round_trip).await;
     }
 }
 

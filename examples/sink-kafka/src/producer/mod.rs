@@ -8,16 +8,17 @@
 //! | `window` | Limits the work that has entered, so that it ends within the timeout |
 //! | `native` | The librdkafka client, which is replaced when `wear` says so |
 //! | `backlog` | Applies the queue's limits to each sink |
-//! | `leftovers` | Keeps a topic's records in order when they change producers |
+//! | `native::leftovers` | Keeps a topic's records in order when they change producers |
 
 mod backlog;
 mod headers;
-mod leftovers;
 mod native;
 mod record;
 mod set;
+mod settings;
 mod shared;
 mod state;
+mod topic_id;
 mod wear;
 mod window;
 
@@ -35,7 +36,8 @@ use self::backlog::Backlog;
 use self::native::Report;
 pub(crate) use self::record::Record;
 use self::set::Membership;
-pub(crate) use self::set::{ProducerSet, Settings};
+pub(crate) use self::set::ProducerSet;
+pub(crate) use self::settings::Settings;
 use crate::errors;
 
 /// The interval at which a flush asks the producer to stop waiting for full batches.

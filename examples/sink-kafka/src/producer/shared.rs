@@ -11,8 +11,8 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
 use super::lock;
-use super::native::NativeProducer;
-use super::set::Settings;
+use super::native::{NativeProducer, Reported, Ticket};
+use super::settings::Settings;
 use super::state::{Lookup, Next, State};
 use crate::client::HandshakeErrors;
 use crate::errors;
@@ -89,7 +89,28 @@ impl SharedProducer {
     fn open(self: &Arc<Self>) -> JoinHandle<Result<NativeProducer, SinkError>> {
         let (settings, owner) = (Arc::clone(&self.settings), Arc::downgrade(self));
         let handshake_errors = self.handshake_errors.clone();
-        spawn_blocking(move || NativeProducer::open(&settings.config, owner, handshake_errors))
+        let on_report = move |ticket, reported| {
+            // Without an owner, no sink remains, and therefore no caller.
+            if let Some(owner) = owner.upgrade() {
+                owner.report(ticket, reported);
+            }
+        };
+        spawn_blocking(move || NativeProducer::open(&settings.config, handshake_errors, on_report))
+    }
+
+    fn report(self: &Arc<Self>, ticket: Ticket, reported: Reported) {
+        let Ticket {
+            topic,
+            slot,
+            caller,
+            unreported,
+            admission,
+        } = ticket;
+        let report = self.change(|state| {
+            drop(slot);
+            state.conclude(topic, &unreported.producer, admission, reported)
+        });
+        let _ = caller.send(report);
     }
 }
 

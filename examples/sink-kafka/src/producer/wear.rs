@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::state::TopicId;
+use super::topic_id::TopicId;
 
 /// A failed record can increment the producer's epoch, which wraps at 32,768. The brokers would then
 /// reject the records of every topic.

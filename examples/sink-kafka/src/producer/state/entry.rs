@@ -7,11 +7,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::State;
-use super::topic::{TopicId, Waiting};
+use super::topic::Waiting;
 use crate::errors;
 use crate::producer::backlog::Slot;
 use crate::producer::native::{NativeProducer, Rejected, Report, Ticket};
 use crate::producer::record::Record;
+use crate::producer::topic_id::TopicId;
 use crate::producer::window::Admission;
 
 impl State {

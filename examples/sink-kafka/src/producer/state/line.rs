@@ -8,10 +8,11 @@ use std::time::Duration;
 use dispatch_api::SinkError;
 use tokio::time::Instant;
 
-use super::topic::{Need, Topic, TopicId};
+use super::topic::{Need, Topic};
 use super::{Lookup, State};
 use crate::errors;
 use crate::producer::native::NativeProducer;
+use crate::producer::topic_id::TopicId;
 
 /// The turns that a topic at the front of the line gets even if they exceed the window. A topic with
 /// more busy partitions must not make its neighbors wait for all of them.

@@ -8,8 +8,9 @@ use dispatch_api::{ErrorClass, SinkError};
 use tokio::time::Instant;
 
 use super::State;
-use super::topic::{Check, TopicId};
+use super::topic::Check;
 use crate::producer::native::{Found, NativeProducer};
+use crate::producer::topic_id::TopicId;
 use crate::producer::window::Turn;
 
 /// librdkafka makes a request of its own for a topic that it did not know.

@@ -6,9 +6,9 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
 use super::State;
-use super::topic::TopicId;
 use crate::errors;
 use crate::producer::native::{NativeProducer, Report, Reported};
+use crate::producer::topic_id::TopicId;
 use crate::producer::window::Admission;
 
 impl State {

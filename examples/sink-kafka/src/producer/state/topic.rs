@@ -9,14 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::producer::backlog::Slot;
-use crate::producer::leftovers::{Leftovers, Unreported};
-use crate::producer::native::{Found, NativeProducer, Report};
+use crate::producer::native::{Found, Leftovers, NativeProducer, Report, Unreported};
 use crate::producer::record::Record;
 use crate::producer::window::Turn;
-
-/// Identifies a topic within its producer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::producer) struct TopicId(pub(in crate::producer) u64);
 
 /// Receives the result of a lookup.
 pub(super) type Check = oneshot::Sender<Result<(), SinkError>>;

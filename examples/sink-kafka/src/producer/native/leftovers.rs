@@ -6,22 +6,22 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use super::lock;
-use super::native::NativeProducer;
+use super::NativeProducer;
+use crate::producer::lock;
 
 /// Stands for some of a topic's records in a producer. Each holds a reference until it is reported.
-pub(super) struct Unreported {
-    pub(super) producer: Arc<NativeProducer>,
+pub(in crate::producer) struct Unreported {
+    pub(in crate::producer) producer: Arc<NativeProducer>,
     /// Keeps the list in the host's pool after the topic's last sink has gone.
-    pub(super) _list: Arc<Leftovers>,
+    pub(in crate::producer) _list: Arc<Leftovers>,
 }
 
 /// The records that were left for a topic of one name, in any of the host's producers.
 #[derive(Default)]
-pub(super) struct Leftovers(Mutex<Vec<Weak<Unreported>>>);
+pub(in crate::producer) struct Leftovers(Mutex<Vec<Weak<Unreported>>>);
 
 impl Leftovers {
-    pub(super) fn add(&self, records: Weak<Unreported>) {
+    pub(in crate::producer) fn add(&self, records: Weak<Unreported>) {
         if records.strong_count() > 0 {
             lock(&self.0).push(records);
         }
@@ -29,7 +29,10 @@ impl Leftovers {
 
     /// Whether a record that enters `producer` could overtake one of these. The clusters are
     /// compared by id, because several lists of brokers can name the same cluster.
-    pub(super) fn could_be_overtaken_by(&self, producer: &Arc<NativeProducer>) -> bool {
+    pub(in crate::producer) fn could_be_overtaken_by(
+        &self,
+        producer: &Arc<NativeProducer>,
+    ) -> bool {
         let mut all = lock(&self.0);
         all.retain(|records| records.strong_count() > 0);
         all.iter().filter_map(Weak::upgrade).any(|records| {

@@ -1,7 +1,9 @@
 //! One idempotent librdkafka producer.
 
+mod leftovers;
+
 use std::num::NonZeroU32;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dispatch_api::SinkError;
@@ -13,11 +15,10 @@ use rdkafka::producer::{
 use rdkafka::{ClientConfig, ClientContext, Message as _};
 use tokio::sync::oneshot;
 
+pub(super) use self::leftovers::{Leftovers, Unreported};
 use super::backlog::Slot;
-use super::leftovers::Unreported;
 use super::record::Record;
-use super::shared::SharedProducer;
-use super::state::TopicId;
+use super::topic_id::TopicId;
 use super::window::Admission;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
@@ -63,14 +64,15 @@ pub(super) struct NativeProducer {
 }
 
 impl NativeProducer {
-    /// Creates a producer that reports to `owner`. This blocks while it loads certificates.
+    /// Creates a producer that calls `on_report` for each record, on its own thread. This blocks
+    /// while it loads certificates.
     pub(super) fn open(
         config: &ClientConfig,
-        owner: Weak<SharedProducer>,
         handshake_errors: HandshakeErrors,
+        on_report: impl Fn(Ticket, Reported) + Send + Sync + 'static,
     ) -> Result<Self, SinkError> {
         let client = config.create_with_context(Context {
-            owner,
+            on_report: Box::new(on_report),
             handshake_errors,
         });
         Ok(Self {
@@ -148,7 +150,7 @@ impl NativeProducer {
 
 /// Receives the callbacks of librdkafka, on the producer's own thread.
 struct Context {
-    owner: Weak<SharedProducer>,
+    on_report: Box<dyn Fn(Ticket, Reported) + Send + Sync>,
     handshake_errors: HandshakeErrors,
 }
 
@@ -173,22 +175,6 @@ impl ProducerContext for Context {
                 partition: message.partition(),
             },
         };
-
-        // Without an owner, no sink remains, and therefore no caller.
-        let Some(owner) = self.owner.upgrade() else {
-            return;
-        };
-        let Ticket {
-            topic,
-            slot,
-            caller,
-            unreported,
-            admission,
-        } = *ticket;
-        let report = owner.change(|state| {
-            drop(slot);
-            state.conclude(topic, &unreported.producer, admission, reported)
-        });
-        let _ = caller.send(report);
+        (self.on_report)(*ticket, reported);
     }
 }
