@@ -98,7 +98,10 @@ async fn the_log_names_an_unhandled_dead_letter_and_single_pulls_but_no_credenti
     receive_unreadable(&server).await;
 
     let log = std::fs::read_to_string(log.path()).unwrap();
-    assert!(log.contains(" sink-nats "), "{log}");
+    // The log includes the threads on which the client connects and runs.
+    for thread in [" nats-handshakes ", " dispatch-shared "] {
+        assert!(log.contains(thread), "{log}");
+    }
     let is_warning = |line: &str| line.contains("WARN") && line.contains("HOOKS/1");
     assert!(log.lines().any(is_warning), "no warning names the message");
     let is_warning = |line: &str| line.contains("WARN") && line.contains("one message at a time");
