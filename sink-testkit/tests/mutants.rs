@@ -17,6 +17,7 @@ mod test_size;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use sink_testkit::conformance::{
@@ -24,7 +25,7 @@ use sink_testkit::conformance::{
 };
 use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
 
-use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter};
+use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter, SILENT};
 use self::streaming::{ResponseEnd, STALLS, StreamingAdapter};
 use self::test_size::sized;
 
@@ -37,6 +38,12 @@ type Rule = (&'static str, bool);
 
 const LAZY_POOL: PoolAdapter = PoolAdapter {
     detection: Detection::OnUse,
+    ..PoolAdapter::CORRECT
+};
+
+/// Its handshake alone exceeds the short timeout of the transport faults.
+const BUSY_POOL: PoolAdapter = PoolAdapter {
+    handshake: Duration::from_millis(700),
     ..PoolAdapter::CORRECT
 };
 
@@ -116,6 +123,7 @@ fn pool_trials() -> Vec<Trial> {
     for case in cases_of(&PoolAdapter::CORRECT.profiles()[0]) {
         let correct = match case.id {
             LOGIN => vec![logging_in(PoolAdapter::CORRECT), logging_in(LAZY_POOL)],
+            SILENT => vec![LAZY_POOL, BUSY_POOL],
             _ if case.capabilities.contains(&Capability::Proxy) => vec![LAZY_POOL],
             _ => Vec::new(),
         };

@@ -35,5 +35,5 @@ impl Adapter for SelectedModes {
 }
 
 fn main() -> ExitCode {
-    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(144, 686))
+    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(148, 738))
 }

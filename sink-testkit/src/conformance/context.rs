@@ -19,7 +19,9 @@ use super::fixture::{Fixture, FixtureError};
 use super::history::History;
 use super::profile::{Capability, ErrorRow, Profile};
 use super::progress::{Progress, Reach, Rounds};
+use super::scan::MIN_SECRET_BYTES;
 use super::stored::{Destination, StoredMessage};
+use super::watched::Errors;
 use crate::sqs::Hold;
 
 /// The receive time of every envelope in the suite, in milliseconds since the Unix epoch.
@@ -36,6 +38,8 @@ pub(super) struct Context<'f> {
     envelopes: Cell<u64>,
     /// The destination names that the case has requested.
     destinations: RefCell<Vec<String>>,
+    /// Every error that the case's sinks and sources have returned.
+    pub(super) errors: Errors,
     progress: Progress,
     /// The fixture's count of injected faults at the time when the case added its first fault rule.
     faults_before: Cell<Option<u64>>,
@@ -57,8 +61,28 @@ impl<'f> Context<'f> {
             history: RefCell::default(),
             envelopes: Cell::new(0),
             destinations: RefCell::default(),
+            errors: Errors::default(),
             progress: progress.clone(),
             faults_before: Cell::new(None),
+        }
+    }
+
+    /// Applies the rules that hold in every case to the result of this one.
+    pub(super) fn conclude(&self, result: Checked) -> Checked {
+        // This comes first, because another failure could quote the error.
+        if self.errors.count() > 0 {
+            let mut secrets = self.fixture.secrets();
+            secrets.extend(self.fixture.proofs());
+            secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
+            self.errors.check_for(&secrets)?;
+        }
+
+        match result {
+            Err(failure) if failure.is_unproved() => {
+                self.progress.end_unproved(failure.to_string());
+                Ok(())
+            }
+            result => result.and_then(|()| self.check_faults()),
         }
     }
 

@@ -6,6 +6,9 @@ use std::fmt;
 use dispatch_api::SinkError;
 use dispatch_api::plugin::ErrorChain;
 
+/// The step of a failure that [`Failure::unproved`] has created.
+const UNPROVED: &str = "not proved";
+
 /// The result of a case, or of one of its steps.
 pub type Checked<T = ()> = Result<T, Failure>;
 
@@ -81,6 +84,29 @@ impl Failure {
         }
     }
 
+    /// Reports that a method of the fixture did not cause its fault. The case then passes, but its
+    /// rule is not proved.
+    pub(super) fn without_effect(method: &str) -> Self {
+        Self::unproved(Self::not_seen_to_hit(&format!("Fixture::{method}")))
+    }
+
+    /// Returns the summary's words for a fault that has had no visible effect.
+    pub(super) fn not_seen_to_hit(fault: &str) -> String {
+        format!("a fault that was not seen to hit ({fault})")
+    }
+
+    /// Ends a case as passed, but with its rule not proved for this reason.
+    pub(super) fn unproved(reason: String) -> Self {
+        Self {
+            step: UNPROVED.to_owned(),
+            ..Self::not_applicable(reason)
+        }
+    }
+
+    pub(super) fn is_unproved(&self) -> bool {
+        self.kind == FailureKind::NotApplicable && self.step.ends_with(UNPROVED)
+    }
+
     /// Returns the feature that was passed to [`Failure::unclaimed`], if that created this failure.
     pub(super) fn unclaimed_feature(&self) -> Option<&str> {
         let is_unclaimed = self.kind == FailureKind::NotApplicable && !self.expected.is_empty();
@@ -95,7 +121,10 @@ impl Failure {
 
     /// Adds a line after the observation.
     pub(super) fn with_note(mut self, note: &str) -> Self {
-        self.observed = format!("{}\n{note}", self.observed);
+        // The summary lists the reason of an unproved rule in one line.
+        if !self.is_unproved() {
+            self.observed = format!("{}\n{note}", self.observed);
+        }
         self
     }
 

@@ -252,7 +252,8 @@ pub trait Fixture: Send + Sync {
         self.create(name).await
     }
 
-    /// Closes every idle connection without notice. Required for
+    /// Closes every idle connection without notice, including that of a source which holds
+    /// deliveries. Required for
     /// [`Capability::IdleClose`](super::Capability::IdleClose), unless there is a
     /// [`Fixture::proxy`].
     async fn close_idle(&self) -> Result<(), FixtureError> {

@@ -12,6 +12,10 @@
 //! - [`Fixture::stored`] reads the delivered messages without going through the plugin.
 //! - The suite defines the expected values. A fixture can declare what a plugin does, but cannot
 //!   decide whether a case passes.
+//! - Every error that any case receives is searched for the fixture's secrets.
+//! - After a failed check, a rejection or a denial, the same call must fail in the same way, and
+//!   the host's other sinks must still deliver.
+//! - If a fixture's fault has no visible effect, the case passes, but its rule is not proved.
 //! - A case that does not apply is counted in the summary. A minimum number of cases must run.
 //!
 //! The sinks of a case share one `HostServices` pool, as they do in a host, except during transport
@@ -27,15 +31,19 @@
 //! |---|---|
 //! | A failure that starts with `kit:` | Fix the fixture or its server. The failure says nothing about the plugin. |
 //! | A secret in `a log record or span` | Remove it from the log. A record of a `RuntimeThread` can also fail the cases that run beside the one that caused it. |
+//! | A secret in ``an error of `deliver` ``, or of another call | Remove it from the error's text and from its causes. Clients often quote the URL that they connect to. |
 //! | `the first case failed, so no other case ran` | Fix the fixture or the sink until the suite can read back a delivered message. |
 //! | `only 21 cases ran, but the minimum is 22` | Find the case that no longer applies, or lower the argument of [`main`]. With the filter `::`, the suite lists such cases. |
 //! | `Not claimed by the plugin` | If the plugin has one of the listed features, declare it in the profile. |
 //! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, faults and capabilities, as the next section describes. |
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
+//! | `a fault that was not seen to hit (Fixture::…)` | Check that the method has its effect. The suite sees a restart or a closed connection only if the plugin returns an error, or reconnects through `Fixture::proxy`. |
+//! | `recovery within 500ms` | Even a new sink needed longer to connect and deliver. Raise `Profile::fault_timeout`. |
+//! | `NOT tested for lost messages` | Implement the methods that the next line names, or make them take effect. They are short, and expose the most serious bugs. |
 //! | `180 of 188 transport faults reached the sink` | The client backed off for longer than the suite waits. Shorten its backoff in the fixture's options. |
 //! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Set `CONFORMANCE_SEED` to cover other byte offsets. |
 //! | `Not proved on this server` | These cases are listed in `Adapter::divergences`. Run them against another server. |
-//! | `Next: Fixture::…` | Implement this method next, because it tests the most additional rules. If your protocol cannot have a fault, list the fault in `Profile::with_inapplicable_faults`. |
+//! | `Next: Fixture::…` | Implement this method next. If your protocol cannot have a fault, list the fault in `Profile::with_inapplicable_faults`. |
 //!
 //! If an emulator causes a failure, list the case in `Adapter::divergences`. The run fails if a
 //! listed case passes five times in a row.
@@ -64,6 +72,7 @@
 //! | A restart of the server | `Restart` | `restart` |
 //! | Idle connections that the server closes | `IdleClose` | `close_idle` or `proxy` |
 //! | The broker's own rejections | | `set_writable` |
+//! | A source's connection that is cut while it holds deliveries | `SourceProxy` or `IdleClose` | `proxy` or `close_idle` |
 //! | A failover | | `fail_over` |
 //! | Use on several runtimes | `AnyRuntime` | |
 //! | Cancelled receives, which `consume::Poller` handles | `CancelSafe` | |
@@ -188,6 +197,7 @@
 mod case;
 mod context;
 mod early;
+mod effects;
 mod failure;
 mod fault;
 mod files;
@@ -211,6 +221,7 @@ mod sources;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod watched;
 
 pub use self::fixture::{Adapter, Divergence, Fixture, FixtureError, SourceOptions};
 pub use self::stored::{Destination, StoredMessage};

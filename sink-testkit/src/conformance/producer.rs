@@ -76,17 +76,39 @@ impl Context<'_> {
     }
 
     fn build_with(&self, options: &Value, services: &HostServices) -> Result<BuiltSink, Problems> {
+        let mut built = self.build_unwatched(options, services)?;
+        built.sink = self.errors.watch_sink(built.sink);
+        Ok(built)
+    }
+
+    fn build_unwatched(
+        &self,
+        options: &Value,
+        services: &HostServices,
+    ) -> Result<BuiltSink, Problems> {
         self.step("build the sink");
         let plugin = self.plugin();
         let registry = Registry::with([plugin]).expect("one plugin has one kind");
-        registry
-            .build(plugin.kind, options, services)
+        let built = registry.build(plugin.kind, options, services);
+
+        built
             .map_err(BuildError::into_problems)
+            .inspect_err(|problems| {
+                let text = format!("{problems} {problems:?}");
+                self.errors.note_text("build", text);
+            })
     }
 
     /// Like [`Context::build`], but fails the case if the options are rejected.
     pub(super) fn built(&self, options: &Value) -> Checked<BuiltSink> {
         self.build(options).map_err(|problems| not_built(&problems))
+    }
+
+    /// Builds a sink for a route table, which ignores the key of a wrapped sink. The caller must
+    /// therefore record the sink's errors itself.
+    pub(super) fn built_for_routes(&self, options: &Value) -> Checked<BuiltSink> {
+        let built = self.build_unwatched(options, &self.sink_services());
+        built.map_err(|problems| not_built(&problems))
     }
 
     /// Builds a sink as another host would, so that it shares no connection with the case's sinks.

@@ -53,7 +53,8 @@ pub struct Profile {
     /// not proved.
     pub recovery: Duration,
     /// A shorter `timeout_ms` for the cases that break a connection. Set it if the client retries
-    /// until its timeout, so that [`Profile::timeout`] can be generous. Default none.
+    /// until its timeout, so that [`Profile::timeout`] can be generous. Also set it if a handshake and
+    /// a delivery together can take longer than 500 ms, which is the default for transport faults.
     ///
     /// Together with [`Profile::recovery`], it declares a client that resends. Histories then allow
     /// any number of copies, and report their rules as not proved.
@@ -96,6 +97,8 @@ pub struct Profile {
     /// means no limit.
     pub max_attempts: Option<u32>,
     /// How many more messages than requested may be leased. Default 0.
+    ///
+    /// Above zero, closing a subscription may also cost a message one attempt.
     pub prefetch: usize,
     /// How long the fixture's message counts can lag. Default zero: they are exact.
     ///
@@ -277,7 +280,8 @@ pub enum Capability {
     RefusesControlCharacters,
     /// A destination can have a lower size limit than the service.
     DestinationLimit,
-    /// The fixture can simulate a destination that closes idle connections.
+    /// The fixture can simulate a destination that closes idle connections. A source's profile may
+    /// declare it too, to have its connections closed while it holds deliveries.
     IdleClose,
     /// The sink gets its credentials from a credential source that the fixture controls.
     CredentialSource,

@@ -24,6 +24,8 @@ pub(super) struct Coverage {
     pub(super) faults: Faults,
     /// The checks that did not run. If there are any, the rule is not proved.
     pub(super) unchecked: BTreeSet<String>,
+    /// Whether the case ended early, because it could not prove its rule.
+    pub(super) ended_unproved: bool,
     /// Whether a check had to accept a lagging count in place of an exact one.
     pub(super) lacked_exact_count: bool,
     /// The failures after which the case was repeated.
@@ -105,6 +107,11 @@ impl Progress {
 
     pub(super) fn unchecked(&self, check: String) {
         self.now().coverage.unchecked.insert(check);
+    }
+
+    pub(super) fn end_unproved(&self, reason: String) {
+        self.unchecked(reason);
+        self.now().coverage.ended_unproved = true;
     }
 
     pub(super) fn lacked_exact_count(&self) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::{
-    Delivery, SettleError, Settlement, SourceError, Subscription, SubscriptionPlan,
+    Delivery, SettleError, Settlement, Source, SourceError, Subscription, SubscriptionPlan,
 };
 use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, Message};
 use dispatch_api::plugin::ErrorChain;
@@ -146,16 +146,45 @@ impl Context<'_> {
         plan
     }
 
+    /// Builds a source, or returns the reason why the options are invalid.
+    pub(super) fn try_source(
+        &self,
+        destination: &Destination,
+        options: &SourceOptions,
+    ) -> Result<Arc<dyn Source>, String> {
+        let source = self.fixture.source(destination, options);
+        let source = source.inspect_err(|text| self.errors.note_text("build", text.clone()))?;
+        Ok(self.errors.watch_source(source))
+    }
+
+    /// Like [`Context::try_source`], but fails the case if the options are rejected.
+    pub(super) fn source(
+        &self,
+        destination: &Destination,
+        options: &SourceOptions,
+    ) -> Checked<Arc<dyn Source>> {
+        let source = self.try_source(destination, options);
+        source.map_err(|text| Failure::new("build", "a source", text))
+    }
+
+    /// Opens a source and returns the result. Fails the case if that takes too long.
+    pub(super) async fn opened(
+        &self,
+        source: &dyn Source,
+        plan: &SubscriptionPlan,
+    ) -> Checked<Result<Arc<dyn Subscription>, SourceError>> {
+        let limit = self.profile.timeout * 4 + self.profile.margin();
+        self.within(limit, "open", source.open(plan)).await
+    }
+
     pub(super) async fn try_open(
         &self,
         destination: &Destination,
         options: &SourceOptions,
         plan: &SubscriptionPlan,
     ) -> Checked<Result<Arc<dyn Subscription>, SourceError>> {
-        let source = self.fixture.source(destination, options);
-        let source = source.map_err(|text| Failure::new("build", "a source", text))?;
-        let limit = self.profile.timeout * 4 + self.profile.margin();
-        self.within(limit, "open", source.open(plan)).await
+        self.opened(&*self.source(destination, options)?, plan)
+            .await
     }
 
     pub(super) async fn subscribe_with(
@@ -284,6 +313,39 @@ impl Context<'_> {
         step * u32::try_from(steps).unwrap_or(u32::MAX)
     }
 
+    /// Returns how many attempts a message can lose when its subscription is reopened. A source that
+    /// prefetches may already have received it again.
+    pub(super) fn attempts_lost_by_reopening(&self) -> u32 {
+        u32::from(self.profile.prefetch > 0)
+    }
+
+    /// Checks that a delivery has the count `expected`, and returns its count.
+    pub(super) fn check_count(
+        &self,
+        delivery: &dyn Delivery,
+        expected: u32,
+        follows_reopening: bool,
+    ) -> Checked<u32> {
+        const STEP: &str = "the count of deliveries";
+        let count = delivery.received().redelivery_count();
+        let extra = u32::from(follows_reopening) * self.attempts_lost_by_reopening();
+        if !self.has(Capability::Count) {
+            return Ok(expected);
+        }
+        if count == Some(expected + extra) {
+            return Ok(expected + extra);
+        }
+
+        let checked = check_eq(STEP, &Some(expected), &count).map(|()| expected);
+        checked.map_err(|failure| match follows_reopening {
+            true => failure.with_note(
+                "the subscription was closed and opened again after the last retry, which may cost \
+                 one attempt if the source declares Profile::prefetch",
+            ),
+            false => failure,
+        })
+    }
+
     /// Calls `query` until its result satisfies `is_expected` or a time limit expires, and returns
     /// the last result.
     pub(super) async fn poll_until<T, F: Future<Output = Checked<T>>>(
@@ -378,10 +440,28 @@ impl<'c> Queue<'c> {
         })
     }
 
-    /// Expires every lease at the broker without notifying the source.
-    pub(super) async fn expire(&self) -> Checked {
+    /// Expires every lease at the broker without notifying the source, and receives `count`
+    /// messages again. Ends the case as not proved if not even a new subscription receives one.
+    pub(super) async fn expire_and_take(&self, count: usize) -> Checked<Deliveries> {
         let expired = self.context.fixture.expire(&self.destination);
-        self.context.of_fixture("end every lease", expired).await
+        self.context.of_fixture("end every lease", expired).await?;
+
+        let deadline = Instant::now() + self.context.profile.patience();
+        let mut taken = self.receive(count).await?;
+        while taken.is_empty() && Instant::now() < deadline {
+            sleep(Duration::from_millis(10)).await;
+            taken = self.receive(count).await?;
+        }
+        if taken.is_empty() {
+            let other = self.another().await?.next_result().await?;
+            return Err(match other.is_ok_and(|it| it.is_empty()) {
+                true => Failure::without_effect("expire"),
+                false => Failure::new("received deliveries", count.to_string(), "0"),
+            });
+        }
+
+        taken.extend(self.take(count - taken.len()).await?);
+        Ok(taken)
     }
 
     // Receiving.

@@ -89,8 +89,7 @@ fn run_once(
             let fixture =
                 fixture.map_err(|error| Failure::of_kit("build the fixture", error.to_string()))?;
             let context = Context::new(&*fixture, &profile, seed, &now);
-            play(&context).await?;
-            context.check_faults()
+            context.conclude(play(&context).await)
         };
         // The send fails if the limit has expired, because the receiver has been dropped.
         let _ = result.send(on_a_runtime(profile.clock, &now, case));

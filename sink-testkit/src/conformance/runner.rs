@@ -49,7 +49,11 @@ impl Play {
         let (seed, progress) = (seed.unwrap_or_else(|| seed_of(name)), Progress::new());
 
         let runs = self.divergence.map_or(1, |_| DIVERGENCE_RUNS);
-        let result = (0..runs).try_for_each(|_| (self.run)(seed, &progress));
+        let mut result = (0..runs).try_for_each(|_| (self.run)(seed, &progress));
+        // A server can also diverge by ignoring the fixture's fault.
+        if self.divergence.is_some() && progress.coverage().ended_unproved {
+            result = result.and(Err(Failure::new("the fault", "an effect", "none")));
+        }
         lock(report).record(name, &self.gaps, &result, progress.coverage());
 
         judged(result, self.divergence).map_err(|text| {
@@ -116,7 +120,7 @@ pub fn main_with(adapter: impl Adapter, minimum: usize, extra: Vec<ExtraCase>) -
             Ok(())
         }
         None => first_pass(&adapter, &arguments).and_then(|()| {
-            let report = Report::new(Gap::of_histories(&adapter.profiles()));
+            let report = Report::new(&adapter.profiles());
             let mut plays = plays(&adapter);
             plays.extend(extra.into_iter().map(ExtraCase::into_play));
             play_all(arguments, plays, minimum, report)

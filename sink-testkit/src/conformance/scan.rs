@@ -16,15 +16,15 @@ struct Scanner {
 }
 
 /// The minimum length of a value to search for, so that it does not occur by accident.
-const LEAST: usize = 12;
+pub(super) const MIN_SECRET_BYTES: usize = 12;
 
 impl Scanner {
-    /// Creates a scanner for this value. Fails if the value has fewer than `LEAST` bytes.
+    /// Creates a scanner for this value. Fails if the value has fewer than `MIN_SECRET_BYTES` bytes.
     fn new(value: &str) -> Result<Self, String> {
-        if value.len() < LEAST {
+        if value.len() < MIN_SECRET_BYTES {
             let found = value.len();
             return Err(format!(
-                "the fixture's secrets have {LEAST} bytes or more each, this one has {found}"
+                "the fixture's secrets have {MIN_SECRET_BYTES} bytes or more each, this one has {found}"
             ));
         }
 
@@ -56,7 +56,7 @@ impl Scanner {
             }
         }
 
-        forms.retain(|(_, form)| form.len() >= LEAST / 2);
+        forms.retain(|(_, form)| form.len() >= MIN_SECRET_BYTES / 2);
         Ok(Self { forms })
     }
 

@@ -11,9 +11,9 @@ use libtest_mimic::Arguments;
 
 use super::case::CaseFn;
 use super::progress::Progress;
-use super::run::run_case_within;
+use super::run::{THREAD_TIMEOUT, run_case_within};
 use super::runner::{Play, Report, play_all};
-use super::{Adapter, Case, Checked, Failure, FailureKind, Fault};
+use super::{Adapter, Case, Checked, Failure, FailureKind, Fault, cases_of};
 use crate::reference::ReferenceAdapter;
 
 fn broken() -> Checked {
@@ -163,5 +163,49 @@ fn what_proves_nothing_is_no_pass_and_no_fault_of_the_subject() {
     ] {
         assert_eq!(kind, FailureKind::Kit, "{text}");
         assert!(text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn a_case_whose_fault_does_nothing_passes_but_proves_nothing() {
+    let is_proved = |adapter: ReferenceAdapter, mode: &str, id: &str| {
+        let adapter: Arc<dyn Adapter> = Arc::new(adapter);
+        let profiles = adapter.profiles().into_iter();
+        let mut found = profiles.filter(|it| it.mode == mode).filter_map(|profile| {
+            let case = cases_of(&profile).into_iter().find(|case| case.id == id)?;
+            Some((profile, case))
+        });
+        let ((profile, case), progress) = (found.next().unwrap(), Progress::new());
+
+        let result = run_case_within(THREAD_TIMEOUT, &adapter, &profile, &case, 1, &progress);
+        assert_eq!(result, Ok(()), "{id}");
+        progress.coverage().unchecked.is_empty()
+    };
+
+    let with_sinks = [
+        "a_restart_of_the_destination_needs_no_rebuild",
+        "an_idle_connection_that_was_closed_is_replaced",
+        "a_replaced_connection_logs_in_again",
+        "a_failover_needs_no_rebuild",
+        "a_write_that_the_broker_rejects_is_not_acknowledged",
+        "dead_letter_that_is_rejected_keeps_the_original",
+        "dead_letter_that_is_rejected_adds_no_attempt",
+        "late_settlement_leaves_the_message_to_its_holder",
+    ];
+    let pushed = [
+        "resume_after_a_restart_of_the_broker",
+        "recovery_waits_for_a_missing_queue",
+        "recovery_reports_a_deleted_queue_and_resumes",
+        "recovery_skips_nothing_in_a_replaced_queue",
+        "settlement_after_a_cut_affects_no_other_message",
+        "settlement_after_a_restart_affects_no_other_message",
+        "settlement_after_a_deletion_affects_no_other_message",
+    ];
+    for (mode, ids) in [("plain-single", &with_sinks[..]), ("push", &pushed[..])] {
+        for id in ids {
+            assert!(is_proved(ReferenceAdapter::honest(), mode, id), "{id}");
+            let inert = ReferenceAdapter::with_inert_fixture();
+            assert!(!is_proved(inert, mode, id), "{id}");
+        }
     }
 }

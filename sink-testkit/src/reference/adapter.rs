@@ -13,13 +13,26 @@ use crate::conformance::{Adapter, Fixture, FixtureError, Profile};
 #[derive(Debug, Default)]
 pub struct ReferenceAdapter {
     seam: Option<Seam>,
+    has_inert_fixture: bool,
 }
 
 impl ReferenceAdapter {
     /// Creates the adapter for the correct plugin.
     #[must_use]
     pub const fn honest() -> Self {
-        Self { seam: None }
+        Self {
+            seam: None,
+            has_inert_fixture: false,
+        }
+    }
+
+    /// Creates the adapter for the correct plugin, with a fixture whose faults do nothing.
+    #[cfg(test)]
+    pub(crate) const fn with_inert_fixture() -> Self {
+        Self {
+            seam: None,
+            has_inert_fixture: true,
+        }
     }
 
     /// Creates the adapter for the plugin with this mutant's defect.
@@ -27,6 +40,7 @@ impl ReferenceAdapter {
     pub const fn broken(mutant: &Mutant) -> Self {
         Self {
             seam: Some(mutant.seam),
+            ..Self::honest()
         }
     }
 }
@@ -48,6 +62,8 @@ impl Adapter for ReferenceAdapter {
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
-        Ok(Box::new(ReferenceFixture::new(profile, self.seam)?))
+        let mut fixture = ReferenceFixture::new(profile, self.seam)?;
+        fixture.is_inert = self.has_inert_fixture;
+        Ok(Box::new(fixture))
     }
 }

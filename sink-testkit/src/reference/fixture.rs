@@ -23,12 +23,14 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::broker::{
-    Broker, CLOSED, HOST, KEYS, MAX_BYTES, MAX_LEASE, NAMELESS, QueueKind, SILENT, STRANGER, proof,
+    Broker, CLOSED, ChannelEnd, HOST, KEYS, MAX_BYTES, MAX_LEASE, NAMELESS, QueueKind, SILENT,
+    STRANGER, proof,
 };
 use super::mode::Mode;
 use super::mutants::plugin::{OTHER_HOST, WORLD, World};
 use super::mutants::{BrokenWire, Link, Seam, broken};
 use super::profiles::mode_of;
+use super::push::PushSource;
 use super::source::{ReferenceSource, SourceSettings};
 use crate::conformance::{
     Destination, FaultScript, Fixture, FixtureError, Profile, SourceOptions, StoredMessage,
@@ -42,6 +44,8 @@ pub(super) struct ReferenceFixture {
     services: HostServices,
     is_batched: bool,
     is_other_server: bool,
+    /// Whether a restart, a deletion and a rejection of writes only pretend to happen.
+    pub(super) is_inert: bool,
 }
 
 impl ReferenceFixture {
@@ -61,6 +65,7 @@ impl ReferenceFixture {
             services,
             is_batched: profile.batching.is_some(),
             is_other_server: false,
+            is_inert: false,
         })
     }
 
@@ -128,7 +133,9 @@ impl Fixture for ReferenceFixture {
     }
 
     async fn restart(&self) -> Result<(), FixtureError> {
-        self.broker().restart();
+        if !self.is_inert {
+            self.broker().restart();
+        }
         Ok(())
     }
 
@@ -157,14 +164,14 @@ impl Fixture for ReferenceFixture {
         destination: &Destination,
         is_writable: bool,
     ) -> Result<bool, FixtureError> {
-        self.broker().set_full(destination.name(), !is_writable);
+        let is_full = !is_writable && !self.is_inert;
+        self.broker().set_full(destination.name(), is_full);
         Ok(true)
     }
 
     /// In a failover, this broker's old primary closes its connections, as in a restart.
     async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
-        self.broker().restart();
-        Ok(true)
+        self.restart().await.map(|()| true)
     }
 
     fn forbidden(&self, destination: &Destination) -> Option<Value> {
@@ -261,6 +268,7 @@ impl Fixture for ReferenceFixture {
             extends: true,
             delays_dead_letters: true,
             missing_code: "DestinationMissing",
+            tags_end_with: &[ChannelEnd::Disconnected, ChannelEnd::QueueDeleted],
         };
 
         if let Some(Seam::Settings(change)) = self.world.seam {
@@ -274,6 +282,9 @@ impl Fixture for ReferenceFixture {
         }
 
         let broker = Arc::clone(self.broker());
+        if self.world.mode == Mode::Push {
+            return Ok(Arc::new(PushSource { settings, broker }));
+        }
         let Some(seam) = self.world.seam else {
             let wire = Arc::clone(&broker) as _;
             return Ok(Arc::new(ReferenceSource {
@@ -323,12 +334,16 @@ impl Fixture for ReferenceFixture {
     }
 
     async fn delete(&self, destination: &Destination) -> Result<(), FixtureError> {
-        self.broker().delete(destination.name());
+        if !self.is_inert {
+            self.broker().delete(destination.name());
+        }
         Ok(())
     }
 
     async fn expire(&self, destination: &Destination) -> Result<(), FixtureError> {
-        self.broker().expire(destination.name());
+        if !self.is_inert {
+            self.broker().expire(destination.name());
+        }
         Ok(())
     }
 

@@ -198,6 +198,7 @@ impl MemoryQueue {
                 extends: true,
                 delays_dead_letters: false,
                 missing_code: "DestinationMissing",
+                tags_end_with: &[],
             },
             broker: Arc::clone(&self.broker),
             wire: Arc::<Broker>::clone(&self.broker),

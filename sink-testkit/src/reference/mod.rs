@@ -12,6 +12,7 @@ pub(crate) mod memory_queue;
 mod mode;
 pub mod mutants;
 mod profiles;
+mod push;
 mod sink;
 mod source;
 mod wire;

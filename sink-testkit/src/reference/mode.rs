@@ -21,6 +21,8 @@ pub(super) enum Mode {
     Bare,
     /// A source that commits in order and retries by publishing a copy.
     Log,
+    /// A source without leases, to which the broker pushes messages in advance.
+    Push,
 }
 
 impl Mode {
@@ -35,7 +37,12 @@ impl Mode {
         Self::Bare,
     ];
 
-    pub(super) const OF_SOURCE: [Self; 3] = [Self::OrderedBatched, Self::PlainSingle, Self::Log];
+    pub(super) const OF_SOURCE: [Self; 4] = [
+        Self::OrderedBatched,
+        Self::PlainSingle,
+        Self::Log,
+        Self::Push,
+    ];
 
     /// The prefix of the mode's test names.
     pub(super) const fn name(self) -> &'static str {
@@ -49,6 +56,7 @@ impl Mode {
             Self::TextOnly => "text-only",
             Self::Bare => "bare",
             Self::Log => "log",
+            Self::Push => "push",
         }
     }
 

@@ -7,6 +7,7 @@ use dispatch_api::{ErrorClass, Outcome};
 
 use super::broker::{DEDUP_WINDOW, MAX_ATTRIBUTES, MAX_BYTES, MAX_ENTRIES, MAX_LEASE, WIRE_LOG};
 use super::mode::Mode;
+use super::push::PREFETCH;
 use crate::conformance::{
     Batching, Capability, Clock, ErrorRow, FaultKind, KeyParts, Operation, Profile,
 };
@@ -102,7 +103,32 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
     profile
 }
 
+fn of_push_source() -> Profile {
+    let mut profile = Profile::source(Mode::Push.name()).with_capabilities([
+        Capability::CancelSafe,
+        Capability::Compete,
+        Capability::Groups,
+        Capability::Attributes,
+        Capability::Count,
+        Capability::Confirmed,
+        Capability::InFlight,
+        Capability::SingleRetry,
+        Capability::Redrive,
+        Capability::LastAttempt,
+        Capability::Deletion,
+        Capability::Restart,
+        Capability::IdleClose,
+    ]);
+    profile.clock = Clock::Paused;
+    profile.prefetch = PREFETCH;
+    profile
+}
+
 pub(super) fn of_source(mode: Mode) -> Profile {
+    if mode == Mode::Push {
+        return of_push_source();
+    }
+
     let mut profile = Profile::source(mode.name()).with_capabilities([
         Capability::CancelSafe,
         Capability::AnyRuntime,
@@ -115,6 +141,7 @@ pub(super) fn of_source(mode: Mode) -> Profile {
         Capability::InFlight,
         Capability::Deletion,
         Capability::Restart,
+        Capability::IdleClose,
         Capability::Forbidden,
     ]);
     profile.clock = Clock::Paused;

@@ -18,7 +18,7 @@ use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::broker::{Broker, HOST, KEYS, MAX_ENTRIES, MAX_LEASE, QueueKind, proof};
+use super::broker::{Broker, ChannelEnd, HOST, KEYS, MAX_ENTRIES, MAX_LEASE, QueueKind, proof};
 use super::wire::{Handed, Handle, Refusal, Reply, Request, Wire, body_digest};
 use crate::conformance::Operation;
 
@@ -58,6 +58,8 @@ pub(super) struct SourceSettings {
     pub(super) delays_dead_letters: bool,
     /// The error code that indicates a missing queue.
     pub(super) missing_code: &'static str,
+    /// The ends of a channel after which a pushed delivery can no longer be settled.
+    pub(super) tags_end_with: &'static [ChannelEnd],
 }
 
 /// Consumes from a queue of the reference broker.
@@ -72,28 +74,14 @@ impl ReferenceSource {
         &self,
         plan: &SubscriptionPlan,
     ) -> Result<ReferenceSubscription, SourceError> {
-        let (settings, broker) = (&self.settings, &self.broker);
-        let redrive = plan.redrive()?;
-        if redrive.is_some_and(|(_, dead)| {
-            dead == settings.queue || !broker.queues().iter().any(|queue| queue == dead)
-        }) {
-            let text = "dead_letter has to be there, and to be another queue";
-            return Err(SourceError::config("InvalidRedrive", text));
-        }
-        let redrive = redrive.map(|(cap, dead)| (cap, dead.to_owned()));
+        let settings = &self.settings;
+        join_group(settings, &self.broker, plan)?;
 
         let client = Arc::new(Client {
             settings: settings.clone(),
             wire: Arc::clone(&self.wire),
             services: HostServices::new(),
         });
-        if settings.starts_at_end && !broker.has_group(&settings.queue, &settings.group) {
-            broker.skip_to_end(&settings.queue, &settings.group);
-        }
-        if !broker.open(&settings.queue, &settings.group, redrive) {
-            return Err(client.error(Refusal::new("DestinationMissing")).into());
-        }
-
         let shared = Arc::new(Shared {
             acks: settings.is_batched.then(|| batcher(&client)),
             client,
@@ -106,6 +94,33 @@ impl ReferenceSource {
             .with_group_locks(settings.is_ordered && settings.kind != QueueKind::Log);
         Ok(ReferenceSubscription { shared, poller })
     }
+}
+
+/// Validates the plan, and starts a subscription at the broker.
+pub(super) fn join_group(
+    settings: &SourceSettings,
+    broker: &Broker,
+    plan: &SubscriptionPlan,
+) -> Result<(), SourceError> {
+    let redrive = plan.redrive()?;
+    if redrive.is_some_and(|(_, dead)| {
+        dead == settings.queue || !broker.queues().iter().any(|queue| queue == dead)
+    }) {
+        let text = "dead_letter has to be there, and to be another queue";
+        return Err(SourceError::config("InvalidRedrive", text));
+    }
+    let redrive = redrive.map(|(cap, dead)| (cap, dead.to_owned()));
+
+    if settings.starts_at_end && !broker.has_group(&settings.queue, &settings.group) {
+        broker.skip_to_end(&settings.queue, &settings.group);
+    }
+    if !broker.open(&settings.queue, &settings.group, redrive) {
+        let refusal = Refusal::new("DestinationMissing");
+        return Err(refusal
+            .into_error(&settings.queue, &HostServices::new())
+            .into());
+    }
+    Ok(())
 }
 
 #[async_trait]
@@ -348,17 +363,10 @@ impl Shared {
             }
         };
 
-        let message = handed.message;
-        let number = handed.handle.message;
         Box::new(ReferenceDelivery {
             shared: Arc::clone(self),
-            received: Received::new(format!("message-{number:08}"), message.body, lease)
-                .with_attributes(message.attributes)
-                .with_group(message.key)
-                .with_redelivery_count(Some(handed.count))
-                .with_last_attempt(self.max_attempts.is_some_and(|max| handed.count >= max))
-                .with_sent_at(Some(handed.sent_at)),
             handle: handed.handle,
+            received: handed.into_received(lease, self.max_attempts),
             extending,
         })
     }

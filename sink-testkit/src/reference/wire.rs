@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use dispatch_api::consume::{Lease, Received};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::retry::{RETRY_AFTER_CEILING, throttle_after};
 use dispatch_api::{Outcome, SinkError};
@@ -101,6 +102,18 @@ pub(super) struct Handed {
     pub(super) body_digest: String,
     /// The delivery count. For a copy, it includes the deliveries of the original message.
     pub(super) count: u32,
+}
+
+impl Handed {
+    pub(super) fn into_received(self, lease: Lease, max_attempts: Option<u32>) -> Received {
+        let id = format!("message-{:08}", self.handle.message);
+        Received::new(id, self.message.body, lease)
+            .with_attributes(self.message.attributes)
+            .with_group(self.message.key)
+            .with_redelivery_count(Some(self.count))
+            .with_last_attempt(max_attempts.is_some_and(|max| self.count >= max))
+            .with_sent_at(Some(self.sent_at))
+    }
 }
 
 /// An error from the broker, from the connection, or from an intermediary such as a proxy.

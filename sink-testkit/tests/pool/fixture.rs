@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::plugin::Guarantees;
@@ -20,6 +21,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Mutex;
+use tokio::time::sleep;
 
 use super::sink::{Bug, Detection, PLUGIN, password_of};
 
@@ -28,6 +30,8 @@ pub(crate) struct PoolAdapter {
     pub(crate) detection: Detection,
     pub(crate) login: Option<Login>,
     pub(crate) bug: Option<Bug>,
+    /// How long the server takes to greet a client, as if the machine were busy.
+    pub(crate) handshake: Duration,
 }
 
 impl PoolAdapter {
@@ -35,6 +39,7 @@ impl PoolAdapter {
         detection: Detection::OnCheckout,
         login: None,
         bug: None,
+        handshake: Duration::ZERO,
     };
 }
 
@@ -50,6 +55,7 @@ struct State {
     queues: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
     failovers: AtomicUsize,
     requires_login: bool,
+    handshake: Duration,
 }
 
 struct Server {
@@ -90,6 +96,7 @@ impl Adapter for PoolAdapter {
         let proxy = FaultProxy::tcp(listener.local_addr()?.to_string())?;
         let state = Arc::new(State {
             requires_login: self.login == Some(Login::Required),
+            handshake: self.handshake,
             ..State::default()
         });
         let runtime = Builder::new_multi_thread()
@@ -117,6 +124,9 @@ async fn accept(listener: std::net::TcpListener, state: Arc<State>) -> io::Resul
 async fn serve(client: TcpStream, state: Arc<State>) -> io::Result<()> {
     let failovers = state.failovers.load(Ordering::SeqCst);
     let mut client = BufReader::new(client);
+    if !state.handshake.is_zero() {
+        sleep(state.handshake).await;
+    }
     client.write_all(b"ready\n").await?;
     let mut user = None;
     loop {

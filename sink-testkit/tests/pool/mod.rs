@@ -50,7 +50,7 @@ impl PoolMutant {
 }
 
 pub(crate) const LOGIN: &str = "a_replaced_connection_logs_in_again";
-const SILENT: &str = "a_silent_connection_is_replaced";
+pub(crate) const SILENT: &str = "a_silent_connection_is_replaced";
 const STALLED: &str = "a_stalled_connection_times_out";
 const CONNECT: &str = "a_failed_connect_is_survived";
 const REQUEST: &str = "a_cut_request_is_reported_truthfully";

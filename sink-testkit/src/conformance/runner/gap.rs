@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::conformance::case::Case;
+use crate::conformance::failure::Failure;
 use crate::conformance::fault::FaultKind;
 use crate::conformance::profile::{Capability, Clock, Profile};
 use crate::conformance::sinks::histories::{Need, not_offered};
@@ -113,6 +114,19 @@ impl Gap {
         match self {
             Self::Method { name, .. } => Some(name),
             _ => None,
+        }
+    }
+
+    /// Whether the gap is that the fixture lacks this method, or that the method does nothing.
+    pub(super) fn lacks(&self, method: &str) -> bool {
+        match self {
+            Self::Method { name, .. } => *name == method,
+            Self::Limitation(text) => {
+                // A restart can be invisible even though it takes place.
+                let is_inert = *text == Failure::without_effect(method).to_string();
+                text.strip_prefix("no Fixture::") == Some(method) || is_inert && method != "restart"
+            }
+            Self::Unclaimed(_) => false,
         }
     }
 

@@ -7,7 +7,16 @@ use std::fmt;
 
 use super::gap::Gap;
 use crate::conformance::failure::{Checked, FailureKind};
+use crate::conformance::profile::{Capability, Profile};
 use crate::conformance::progress::{Coverage, Faults, Rounds};
+
+/// The fixture's methods that expose lost messages, each with the declaration that enables it. They
+/// are short, so they are advised before those that test more rules.
+const LOSS_METHODS: [(&str, &str); 3] = [
+    ("delete", " with Capability::Deletion"),
+    ("restart", " with Capability::Restart"),
+    ("set_writable", ""),
+];
 
 /// The result of a rule in one mode. The lowest of all modes is reported.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +65,8 @@ pub(in crate::conformance) struct Report {
     faults: Faults,
     rules: BTreeMap<String, Verdict>,
     history_gaps: Vec<Gap>,
+    /// Whether a mode promises to lose no message.
+    is_durable: bool,
     /// The cases that lacked an exact count.
     inexact: BTreeSet<String>,
     /// The repeated tests, each with a failure that caused a repeat.
@@ -71,9 +82,10 @@ struct Gain<'r> {
 }
 
 impl Report {
-    pub(super) fn new(history_gaps: Vec<Gap>) -> Self {
+    pub(super) fn new(profiles: &[Profile]) -> Self {
         Self {
-            history_gaps,
+            history_gaps: Gap::of_histories(profiles),
+            is_durable: profiles.iter().any(|it| it.has(Capability::Durable)),
             ..Self::default()
         }
     }
@@ -123,6 +135,18 @@ impl Report {
         if self.rules.get(case).is_none_or(|other| verdict < *other) {
             self.rules.insert(case.to_owned(), verdict);
         }
+    }
+
+    /// Returns the advice for each of the [`LOSS_METHODS`] that a durable plugin's fixture lacks.
+    fn missing_loss_methods(&self, unproved: &[&BTreeSet<Gap>]) -> Vec<String> {
+        let gaps = unproved.iter().copied().flatten();
+        let gaps = Vec::from_iter(gaps.chain(&self.history_gaps));
+        let is_missing = |method| self.is_durable && gaps.iter().any(|gap| gap.lacks(method));
+
+        let missing = LOSS_METHODS.iter().filter(|(method, _)| is_missing(method));
+        missing
+            .map(|(method, declaration)| format!("Fixture::{method}{declaration}"))
+            .collect()
     }
 
     /// Returns advice that names the fixture method that would add the most coverage.
@@ -246,7 +270,12 @@ impl fmt::Display for Report {
             writeln!(f, "Not proved on this server: {}.", diverging.join(", "))?;
         }
 
-        if let Some(advice) = self.advice(&not_shown) {
+        let missing = self.missing_loss_methods(&[not_shown.as_slice(), &partial].concat());
+        if !missing.is_empty() {
+            writeln!(f, "This plugin was NOT tested for lost messages.")?;
+        }
+        let urgent = (!missing.is_empty()).then(|| missing.join(", "));
+        if let Some(advice) = urgent.or_else(|| self.advice(&not_shown)) {
             writeln!(
                 f,
                 "Next: {advice}. See \"Increasing coverage\" in sink_testkit::conformance."
@@ -274,9 +303,7 @@ fn rules(count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{
-        Adapter as _, Capability, Case, Clock, Failure, FaultKind, Profile, cases_of,
-    };
+    use crate::conformance::{Adapter as _, Case, Clock, Failure, FaultKind, cases_of};
     use crate::reference::ReferenceAdapter;
 
     /// Returns the report for the reference adapter with modified profiles, assuming that every
@@ -284,7 +311,7 @@ mod tests {
     fn report_with(change: impl Fn(&mut Profile)) -> String {
         let mut profiles = ReferenceAdapter::honest().profiles();
         profiles.iter_mut().for_each(change);
-        let mut report = Report::new(Gap::of_histories(&profiles));
+        let mut report = Report::new(&profiles);
         for profile in &profiles {
             for case in cases_of(profile) {
                 let result = case.played_by(profile).map(drop);
@@ -368,7 +395,7 @@ mod tests {
 
     #[test]
     fn the_advice_names_the_method_that_proves_the_most() {
-        use Capability::{Conflicts, Deletion, MovableClock};
+        use Capability::{Conflicts, CredentialSource, MovableClock};
         let without = |these: &[Capability]| {
             report_with(|profile| profile.capabilities.retain(|it| !these.contains(it)))
         };
@@ -378,8 +405,8 @@ mod tests {
                 "advance with Capability::MovableClock would test 1 rule.",
             ),
             (
-                without(&[Conflicts, Deletion]),
-                "delete with Capability::Deletion",
+                without(&[Conflicts, CredentialSource]),
+                "sourced with Capability::CredentialSource",
             ),
             (report_with(|profile| profile.faults.clear()), "faults with"),
         ] {
@@ -388,6 +415,35 @@ mod tests {
                 "{report}"
             );
             assert!(report.lines().count() <= 5, "{report}");
+        }
+    }
+
+    #[test]
+    fn a_durable_plugin_is_first_asked_for_the_methods_that_expose_lost_messages() {
+        let warning = "This plugin was NOT tested for lost messages.\n";
+        let next = "Next: Fixture::delete with Capability::Deletion, Fixture::restart with \
+                    Capability::Restart, Fixture::set_writable.";
+
+        for is_durable in [true, false] {
+            let mut profile = ReferenceAdapter::honest().profiles().remove(0);
+            profile.guarantees.durable = is_durable;
+            profile.faults.clear();
+            profile.capabilities.clear();
+
+            let mut report = Report::new(std::slice::from_ref(&profile));
+            for case in cases_of(&profile) {
+                let result = match case.id.contains("broker_rejects") {
+                    true => Err(Failure::not_applicable("no Fixture::set_writable")),
+                    false => case.played_by(&profile).map(drop),
+                };
+                let gaps = Gap::of_case(&case, &profile);
+                report.record(case.id, &gaps, &result, Coverage::default());
+            }
+
+            let report = report.to_string();
+            let is_warned = report.contains(&format!("{warning}{next}"));
+            assert_eq!(is_warned, is_durable, "{report}");
+            assert_eq!(report.contains("Next: Fixture::faults"), !is_durable);
         }
     }
 

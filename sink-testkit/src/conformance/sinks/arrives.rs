@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
 use super::helpers::check_refused;
+use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, INLINE_MAX};
@@ -367,9 +368,15 @@ async fn the_limit_of_the_destination_is_followed(context: &Context<'_>) -> Chec
         .of_fixture("create a destination of 4096 bytes", created)
         .await?;
     let sink = context.producer_to(destination)?;
+    let bystander = Bystander::connect(context).await?;
+
     sink.in_each_context(async |sink| {
-        let large = sink.envelope_over(4_096);
-        check_refused("the rejection", &sink.deliver_err(&large).await?)?;
+        let (step, large) = ("the rejection", sink.envelope_over(4_096));
+        let error = sink.deliver_err(&large).await?;
+        check_refused(step, &error)?;
+
+        let repeat = async || Ok(sink.deliver(&large).await.map(drop));
+        bystander.check_sequel(step, &error, repeat).await?;
         sink.deliver_ok(&sink.envelope()).await.map(drop)
     })
     .await?;

@@ -14,6 +14,7 @@ use super::helpers::{
     all_succeeded, check_error, check_retried, ends_by, few, find, printed, replace_credentials,
     sourced,
 };
+use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::observe::Observer;
@@ -44,12 +45,13 @@ pub(super) const CASES: &[Case] = &[
     .needs_faults(Operation::Send, &[FaultKind::UnknownError]),
     case!(
         a_missing_destination_is_a_config_error,
-        "a missing destination is a configuration error that names the destination, and the sink \
-         does not create the destination"
+        "a missing destination is a configuration error that names the destination, and affects no other \
+         sink; the sink does not create the destination"
     ),
     case!(
         refused_credentials_are_a_config_error,
-        "wrong or unauthorized credentials are a configuration error, and are not shown or logged"
+        "wrong or unauthorized credentials are a configuration error each time, are not shown or \
+         logged, and affect no other sink"
     )
     .optional(),
     case!(
@@ -155,12 +157,13 @@ async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
 }
 
 async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Checked {
-    // Create another destination, so that the list of destinations is not empty.
-    context.destination().await?;
+    // Its destination also keeps the list of destinations from being empty.
+    let bystander = Bystander::connect(context).await?;
     let before = context.destinations().await?;
     let missing = context.fixture.missing();
     let sink = context.producer_to(missing.clone())?;
 
+    let step = "a missing destination";
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let envelope = context.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);
@@ -171,7 +174,6 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
             continue;
         }
 
-        let step = "a missing destination";
         let error = failed(step, answer)?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
         let is_named = sink.is_named_in(&ErrorChain(&error).to_string());
@@ -179,6 +181,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
         check(is_named, step, rule, error.to_string())?;
     }
 
+    bystander.delivers_after(step).await?;
     sink.drain().await?;
     check_eq("destinations", &before, &context.destinations().await?)
 }
@@ -210,6 +213,7 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         return Err(Failure::not_applicable(reason));
     }
 
+    let bystander = Bystander::connect(context).await?;
     let observer = Observer::new();
     let _listening = observer.listen_for_leaks();
     for (step, options) in refused {
@@ -218,9 +222,17 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         let answer = context.ended(step, sink.deliver(&envelope)).await?;
         let error = failed(step, answer)?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
+
+        let repeat = async || {
+            Ok(context
+                .ended(step, sink.deliver(&envelope))
+                .await?
+                .map(drop))
+        };
+        bystander.check_sequel(step, &error, repeat).await?;
         // `absent` also finds the wrong secret, which is the correct secret reversed.
-        let shown = printed(&error) + &observer.text_without_echoes();
-        absent(step, &context.fixture.secrets(), &shown)?;
+        let logged = observer.text_without_echoes();
+        absent(step, &context.fixture.secrets(), &logged)?;
     }
     honest.all_once().await
 }

@@ -5,16 +5,17 @@ use dispatch_api::plugin::ErrorChain;
 use tokio::time::Instant;
 
 use super::errors::with_wrong_secret;
+use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::Producer;
-use crate::conformance::{Capability, Case, Checked, Failure, check, check_eq};
+use crate::conformance::{Capability, Case, Checked, Failure, check_eq};
 
 pub(super) const CASES: &[Case] = &[
     case!(
         check_passes_only_for_a_usable_destination,
         "`Sink::check` passes for an existing destination, and not for a missing destination or a \
-         wrong secret"
+         wrong secret; a failed check fails again, and affects no other sink"
     )
     .optional(),
     case!(
@@ -50,11 +51,21 @@ async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Ch
         unusable.push(("check with a wrong secret", usable.with_options(&options)?));
     }
 
+    let bystander = Bystander::connect(context).await?;
     for (step, producer) in unusable {
         // `None` is allowed, because some servers respond to a missing destination or a wrong
         // secret as they do to a query that the credentials do not permit.
-        let passed = matches!(run_check(context, step, &producer).await?, Some(Ok(())));
-        check(!passed, step, "an error", "Ok")?;
+        let error = match run_check(context, step, &producer).await? {
+            Some(Ok(())) => return Err(Failure::new(step, "an error", "Ok")),
+            Some(Err(error)) => error,
+            None => continue,
+        };
+
+        let repeat = async || {
+            let result = run_check(context, step, &producer).await?;
+            Ok(result.unwrap_or_else(|| Err(error.clone())))
+        };
+        bystander.check_sequel(step, &error, repeat).await?;
     }
     Ok(())
 }

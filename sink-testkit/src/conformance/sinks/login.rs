@@ -121,12 +121,14 @@ async fn check_replacements(context: &Context<'_>, sink: &Producer<'_>) -> Check
 
     let mut suspects = Vec::new();
     for _ in 0..ROUNDS {
+        let watch = context.watch("close_idle");
         let closing = context.fixture.close_idle();
         context
             .of_fixture("close idle connections", closing)
             .await?;
         sleep(context.profile.margin()).await;
         suspects.extend(recover(context, sink).await?);
+        context.expect_effect(watch);
     }
 
     let stored = sink.wait_for(1 + ROUNDS).await?;

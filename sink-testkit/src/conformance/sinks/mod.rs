@@ -19,6 +19,7 @@ mod registry;
 mod repeats;
 mod replies;
 mod secrets;
+mod sequel;
 mod stored;
 mod telemetry;
 mod tenants;

@@ -74,8 +74,8 @@ async fn equal_options_are_one_sink(context: &Context<'_>) -> Checked {
 }
 
 fn table(context: &Context<'_>, options: &Value) -> Checked<RouteTable> {
-    let named = NamedSink::new("main", context.built(options)?);
-    let own = NamedSink::new("own", context.built(options)?);
+    let named = NamedSink::new("main", context.built_for_routes(options)?);
+    let own = NamedSink::new("own", context.built_for_routes(options)?);
     Ok(RouteTable::new()
         .with_source("harbor", [named], HeaderForwarding::Default)
         .with_tenant("quay-8", [own]))
@@ -91,6 +91,7 @@ async fn deliver_by_route(context: &Context<'_>, routes: &TenantRoutes, tenant: 
     let answer = context
         .delivered(&*selection.sinks[0], &envelope, &ctx)
         .await;
+    let answer = context.errors.note("deliver", answer);
     succeeded("deliver by a route", answer).map(drop)
 }
 

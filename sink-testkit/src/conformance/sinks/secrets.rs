@@ -17,7 +17,7 @@ use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::observe::Observer;
 use crate::conformance::panics::Panics;
-use crate::conformance::scan::absent;
+use crate::conformance::scan::{MIN_SECRET_BYTES, absent};
 use crate::conformance::{Capability, Case, Checked, Failure, check_eq};
 
 pub(super) const CASES: &[Case] = &[
@@ -30,7 +30,7 @@ pub(super) const CASES: &[Case] = &[
         "no secret or signature, plain or encoded, appears in logs, spans, metrics, Debug output \
          or errors"
     )
-    .needs(&[Capability::Credentials]),
+    .optional(),
     case!(
         secrets_are_not_in_panic_texts,
         "panic messages contain no secret"
@@ -104,6 +104,14 @@ async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
 
 async fn secrets_are_told_nowhere(context: &Context<'_>) -> Checked {
     let mut secrets = context.fixture.secrets();
+    // A sink without credentials can still have a secret, such as a signing key.
+    if !context.has(Capability::Credentials) {
+        secrets.retain(|secret| secret.len() >= MIN_SECRET_BYTES);
+        if secrets.is_empty() {
+            return Err(Failure::not_applicable("no Fixture::secrets"));
+        }
+    }
+
     let diagnostics = diagnostics(context, &[]).await?;
     if secrets.is_empty() {
         return Err(Failure::of_kit("secrets", "`Fixture::secrets` is empty"));

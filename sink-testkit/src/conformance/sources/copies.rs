@@ -174,9 +174,12 @@ async fn copy_that_fails_counts_as_an_attempt(context: &Context<'_>) -> Checked 
         check_eq("the count of deliveries", &Some(number), &count).map(|()| delivery)
     };
     for number in 1..CAP {
-        context
-            .settle_err(attempt(number).await?, Settlement::Retry)
-            .await?;
+        let failed = context.settle_err(attempt(number).await?, Settlement::Retry);
+        let failed = failed.await;
+        if failed.is_err() && context.has(Capability::OwnCopies) {
+            context.expect_rejected(&queue.destination, 1).await?;
+        }
+        failed?;
     }
     let last = attempt(CAP).await?;
 

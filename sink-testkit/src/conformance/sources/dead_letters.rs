@@ -101,6 +101,7 @@ async fn dead_letter_that_is_rejected_keeps_the_original(context: &Context<'_>) 
 
     // The restart shows that the broker has the message, and not only the subscription's memory.
     queue.close().await?;
+    context.expect_rejected(&dead, 0).await?;
     context.set_writable(&dead, true).await?;
     let queue = queue.another().await?;
     let mut letters = await_letters(context, &dead, 1, async || retry_next(&queue).await).await?;
@@ -138,6 +139,7 @@ async fn dead_letter_that_is_rejected_adds_no_attempt(context: &Context<'_>) -> 
         .nothing_comes(context.profile.lease + context.profile.margin())
         .await?;
 
+    context.expect_rejected(&dead, 0).await?;
     context.set_writable(&dead, true).await?;
     let receive = async || queue.nothing_comes(Duration::ZERO).await;
     let letters = await_letters(context, &dead, spent.len(), receive).await?;

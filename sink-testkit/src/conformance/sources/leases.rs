@@ -236,7 +236,7 @@ async fn lease_settings_are_bounded(context: &Context<'_>) -> Checked {
         let destination = context.destination().await?;
         let mut options = context.options();
         options.lease = lease;
-        let is_accepted = context.fixture.source(&destination, &options).is_ok() && {
+        let is_accepted = context.try_source(&destination, &options).is_ok() && {
             let plan = context.plan_for(&destination);
             let opened = context.try_open(&destination, &options, &plan);
             opened.await?.is_ok()

@@ -3,6 +3,7 @@
 mod cancellation;
 mod copies;
 mod dead_letters;
+mod held;
 mod helpers;
 mod leases;
 mod network;
@@ -26,6 +27,7 @@ pub(super) const CASES: &[&[Case]] = &[
     network::CASES,
     cancellation::CASES,
     settle::CASES,
+    held::CASES,
     retry::CASES,
     copies::CASES,
     leases::CASES,

@@ -35,8 +35,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         missing_or_forbidden_destination_is_config,
-        "a missing or forbidden destination is a configuration error, and the source does not \
-         create a missing destination"
+        "a missing or forbidden destination is a configuration error, also when it is tried again; the \
+         source does not create a missing destination, and other subscriptions are not affected"
     ),
     case!(
         receive_consumers_compete,
@@ -189,34 +189,49 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
 }
 
 async fn missing_or_forbidden_destination_is_config(context: &Context<'_>) -> Checked {
+    const CONFIG: Option<ErrorClass> = Some(ErrorClass::Config);
+    let (bystander, _) = context.queue_with(context.long_lease(), 0).await?;
+
     let before = context.destinations().await?;
     let missing = context.fixture.missing();
     let mut options = context.options();
-    let plan = context.plan_for(&missing);
-    let opened = context.try_open(&missing, &options, &plan).await?;
-    check_eq("the destinations", &before, &context.destinations().await?)?;
-    let config = Some(ErrorClass::Config);
-    let class = opened.err().map(|error| error.class());
-    check_eq("the class of a missing destination", &config, &class)?;
-
-    if !context.has(Capability::Forbidden) {
-        return Ok(());
+    let (source, plan) = (
+        context.source(&missing, &options)?,
+        context.plan_for(&missing),
+    );
+    for round in ["", ", repeated"] {
+        let opened = context.opened(&*source, &plan).await?;
+        check_eq("the destinations", &before, &context.destinations().await?)?;
+        let step = format!("the class of a missing destination{round}");
+        check_eq(&step, &CONFIG, &opened.err().map(|error| error.class()))?;
     }
 
-    let destination = context.destination().await?;
-    context.put_hooks(&destination, 1).await?;
-    options.is_forbidden = true;
-    let plan = context.plan_for(&destination);
-    // Some brokers report the missing permission only on the first receive.
-    let error = match context.try_open(&destination, &options, &plan).await? {
-        Err(error) => Some(error),
-        Ok(subscription) => {
-            let receiving = subscription.receive(NonZeroUsize::MIN);
-            context.ended("receive", receiving).await?.err()
+    if context.has(Capability::Forbidden) {
+        let destination = context.destination().await?;
+        context.put_hooks(&destination, 1).await?;
+        options.is_forbidden = true;
+        let source = context.source(&destination, &options)?;
+        let plan = context.plan_for(&destination);
+
+        // Some brokers report the missing permission only on a receive.
+        for round in ["", ", repeated"] {
+            let error = match context.opened(&*source, &plan).await? {
+                Err(error) => Some(error),
+                Ok(subscription) => {
+                    let receiving = subscription.receive(NonZeroUsize::MIN);
+                    let error = context.ended("receive", receiving).await?.err();
+                    context.ended("close", subscription.close()).await?;
+                    error
+                }
+            };
+            let step = format!("the class of a forbidden destination{round}");
+            check_eq(&step, &CONFIG, &error.map(|error| error.class()))?;
         }
-    };
-    let class = error.map(|error| error.class());
-    check_eq("the class of a forbidden destination", &config, &class)
+    }
+
+    let ids = bystander.put_hooks(1).await?;
+    let served = bystander.only_these_are_left(&ids).await;
+    served.map_err(|failure| failure.within("another subscription afterwards"))
 }
 
 /// Consumes until each group member has acknowledged a message and the queue is empty. Until then,
@@ -230,7 +245,10 @@ async fn wait_for_rebalance(context: &Context<'_>, members: [&Queue<'_>; 2]) -> 
             if has_received == [true; 2] {
                 break;
             }
-            members[0].put_hooks(4).await?;
+            // One member's buffer must not be able to take them all.
+            members[0]
+                .put_hooks(4 + 2 * context.profile.prefetch)
+                .await?;
         }
         for (member, has_received) in members.iter().zip(&mut has_received) {
             for delivery in member.receive(2).await? {
@@ -363,8 +381,7 @@ async fn debug_shows_no_payload_and_no_secret(context: &Context<'_>) -> Checked 
     }
     let ids = context.put(&destination, &[hook]).await?;
 
-    let source = context.fixture.source(&destination, &context.options());
-    let source = source.map_err(|text| Failure::new("build", "a source", text))?;
+    let source = context.source(&destination, &context.options())?;
     let queue = context.subscribe(destination).await?;
     let delivery = queue.next_is(&ids[0]).await?;
     let (received, subscription) = (delivery.received(), &queue.subscription);

@@ -115,8 +115,8 @@ impl<'c> Recovering<'c> {
     }
 
     async fn delete(&self) -> Checked {
-        let deleted = self.context.fixture.delete(&self.destination);
-        self.context.of_fixture("delete the queue", deleted).await
+        let context = self.context;
+        context.delete(context.fixture, &self.destination).await
     }
 
     async fn create(&self) -> Checked {
@@ -127,10 +127,7 @@ impl<'c> Recovering<'c> {
 
     async fn consumed_during(&self, steps: impl Future<Output = Checked>) -> Checked {
         let context = self.context;
-        let source = context
-            .fixture
-            .source(&self.destination, &context.options());
-        let source = source.map_err(|text| Failure::new("build", "a source", text))?;
+        let source = context.source(&self.destination, &context.options())?;
 
         let mut settings = ConsumerSettings::default();
         settings.max_pause = context.profile.margin();

@@ -59,19 +59,25 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
     const CAP: u32 = 3;
     let (mut queue, dead) = capped(context, CAP).await?;
     let hook = context.hook_of("größer \\u{1F4E6} \\t");
+    // Only the count shows whether a reopening has cost an attempt.
+    let can_reopen = context.has(Capability::Count) || context.attempts_lost_by_reopening() == 0;
+    if !can_reopen {
+        context.unchecked("attempts across a reopening (Profile::prefetch without Count)");
+    }
+
     for letters in 1..=2 {
         let ids = context
             .put(&queue.destination, slice::from_ref(&hook))
             .await?;
 
-        for number in 1..=CAP {
+        let (mut count, mut is_reopened) = (0, false);
+        while count < CAP {
             let delivery = queue.next_is(&ids[0]).await?;
-            if context.has(Capability::Count) {
-                let count = delivery.received().redelivery_count();
-                check_eq("the count of deliveries", &Some(number), &count)?;
-            }
+            count = context.check_count(&*delivery, count + 1, is_reopened)?;
             context.settle_ok(delivery, Settlement::Retry).await?;
-            if number == 1 {
+
+            is_reopened = count == 1 && can_reopen;
+            if is_reopened {
                 queue = queue.reopened().await?;
             }
         }

@@ -60,7 +60,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         .await?;
 
     let mut first: Option<Received> = None;
-    let mut begun = Instant::now();
+    let (mut begun, mut count) = (Instant::now(), 0);
     for number in 1..=DELIVERIES {
         let is_reopened = number == 3;
         if is_reopened {
@@ -78,10 +78,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         )?;
 
         let received = delivery.received();
-        if context.has(Capability::Count) {
-            let count = received.redelivery_count();
-            check_eq("the count of deliveries", &Some(number), &count)?;
-        }
+        count = context.check_count(&*delivery, count + 1, is_reopened)?;
         check_content(context, &hook, (received.body(), received.attributes()))?;
         check_identity(context, first.as_ref().unwrap_or(received), received)?;
         first.get_or_insert_with(|| received.clone());

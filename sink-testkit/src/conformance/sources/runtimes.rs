@@ -11,7 +11,7 @@ use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::other_runtime::{BoxError, on_new_runtime};
 use crate::conformance::queue::Queue;
-use crate::conformance::{Capability, Case, Checked, Failure};
+use crate::conformance::{Capability, Case, Checked};
 
 pub(super) const CASES: &[Case] = &[case!(
     a_subscription_works_on_any_runtime,
@@ -30,8 +30,7 @@ async fn a_subscription_works_on_any_runtime(context: &Context<'_>) -> Checked {
         let destination = context.destination().await?;
         context.put_hooks(&destination, 2).await?;
         let (options, plan) = (context.long_lease(), context.plan_for(&destination));
-        let source = context.fixture.source(&destination, &options);
-        let source = source.map_err(|text| Failure::new("build", "a source", text))?;
+        let source = context.source(&destination, &options)?;
         let consuming = start_consuming(source, plan.clone());
         let (runtime, in_use) = on_new_runtime(context, consuming).await?;
         let _runtime = stays_idle.then_some(runtime);

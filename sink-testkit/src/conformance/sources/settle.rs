@@ -12,7 +12,7 @@ use super::helpers::outcome;
 use super::leases::is_lost;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::{check_same, ids_of};
+use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, StoredMessage, check, check_eq,
 };
@@ -245,8 +245,7 @@ async fn ack_batch_partial_failure_is_told_per_message(context: &Context<'_>) ->
 async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>) -> Checked {
     let (queue, ids) = context.queue_of(2).await?;
     let mut late = queue.take(2).await?;
-    queue.expire().await?;
-    let leased = queue.take(2).await?;
+    let leased = queue.expire_and_take(2).await?;
     check_same("received messages", &ids, &ids_of(&leased))?;
 
     // Settle before the source can notice that the lease has expired.
@@ -275,8 +274,8 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
 
 async fn ack_of_one_delivered_twice_in_one_request(context: &Context<'_>) -> Checked {
     let (queue, id, late) = context.received().await?;
-    queue.expire().await?;
-    let second = queue.next_is(&id).await?;
+    let second = queue.expire_and_take(1).await?.remove(0);
+    check_eq("the message", &id, &id_of(second.received().body()))?;
     let ids = queue.put_hooks(1).await?;
     let neighbour = queue.next_is(&ids[0]).await?;
     let (late, second, neighbour) = tokio::join!(

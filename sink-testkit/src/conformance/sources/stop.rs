@@ -148,6 +148,7 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
     context.settle_ok(delivery, Settlement::Ack).await?;
     let mut ids = queue.put_hooks(1).await?;
 
+    let watch = context.watch("restart");
     let restarted = context.fixture.restart();
     context.of_fixture("restart the broker", restarted).await?;
     ids.extend(queue.put_hooks(1).await?);
@@ -170,5 +171,6 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
         sleep(Duration::from_millis(50)).await;
     }
 
+    context.expect_effect(watch);
     check_same("received messages", &ids, &seen)
 }

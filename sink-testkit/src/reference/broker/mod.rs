@@ -1,6 +1,7 @@
 //! The in-memory broker of the reference plugin. It holds the queues that sinks send to and sources
 //! consume from, and injects faults into their requests.
 
+mod channel;
 mod queue;
 mod requests;
 mod state;
@@ -15,6 +16,7 @@ use dispatch_api::plugin::HostServices;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+pub(super) use self::channel::{Channel, ChannelEnd, Tag};
 use self::queue::{Message, Queue};
 use self::state::State;
 use super::wire::{Entry, Request, Results, StoredEntry};
@@ -114,6 +116,8 @@ impl Broker {
                 begun_at: HostServices::new().now(),
                 advanced: Duration::ZERO,
                 stored: 0,
+                created: 0,
+                restarts: 0,
                 in_vault: FIRST_OF_VAULT,
                 is_vault_empty: false,
             }),
@@ -131,7 +135,10 @@ impl Broker {
 
     /// Creates an empty queue that accepts messages of at most `max_bytes`.
     pub(super) fn create(&self, name: &str, kind: QueueKind, alphabet: Alphabet, max_bytes: usize) {
+        let mut state = self.state();
+        state.created += 1;
         let queue = Queue {
+            id: state.created,
             kind,
             alphabet,
             max_bytes,
@@ -141,7 +148,7 @@ impl Broker {
             messages: Vec::new(),
             repeats: HashMap::new(),
         };
-        self.state().queues.insert(name.to_owned(), queue);
+        state.queues.insert(name.to_owned(), queue);
     }
 
     /// Deletes a queue with its messages.
@@ -218,6 +225,7 @@ impl Broker {
     /// Closes all connections, so that the next request fails. Messages and leases are preserved.
     pub(super) fn restart(&self) {
         self.has_stale_connection.store(true, Ordering::SeqCst);
+        self.state().restarts += 1;
     }
 
     /// Returns the vault's current key id and secret, or `None` if the vault is empty.

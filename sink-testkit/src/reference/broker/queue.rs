@@ -12,6 +12,8 @@ use crate::reference::wire::{Handed, Handle, Request, StoredEntry, body_digest, 
 
 #[derive(Debug)]
 pub(super) struct Queue {
+    /// Distinguishes the queue from earlier ones of its name.
+    pub(super) id: u64,
     pub(super) kind: QueueKind,
     pub(super) alphabet: Alphabet,
     pub(super) max_bytes: usize,

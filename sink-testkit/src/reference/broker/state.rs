@@ -23,6 +23,9 @@ pub(super) struct State {
     pub(super) begun_at: SystemTime,
     pub(super) advanced: Duration,
     pub(super) stored: u64,
+    /// The number of queues that were ever created.
+    pub(super) created: u64,
+    pub(super) restarts: u64,
     /// The index of the vault's current key. The keys that the vault held earlier have expired.
     pub(super) in_vault: usize,
     pub(super) is_vault_empty: bool,

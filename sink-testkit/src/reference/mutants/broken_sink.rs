@@ -142,6 +142,10 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
 
     match seam {
         Seam::Envelope(change) => call.envelope = change(&call.ctx, call.envelope),
+        Seam::ClosesChannel(_) if call.parts.host.count() != call.parts.host_count_at_build => {
+            let text = "the channel is closed";
+            return Err(SinkError::transient(Outcome::NotStored, "Closed", text));
+        }
         Seam::Attempt(change) => call.ctx = change(call.ctx),
         Seam::Counted(count) => {
             let config = &call.parts.config;
@@ -174,6 +178,10 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
     }
 
     let answer = match seam {
+        Seam::ClosesChannel(closes) if answer.is_err() && closes(&call.parts, "deliver") => {
+            call.parts.host.next();
+            answer
+        }
         Seam::Answer(change) => change(&call, answer),
         Seam::Class(code, class) => answer.map_err(|error| match error.code() {
             found if found == code || code.is_empty() => remade(&error, class, error.outcome()),
@@ -244,6 +252,10 @@ impl Sink for BrokenSink {
         let result = self.sink.check(deadline).await?;
         Some(match self.seam {
             Seam::Check(change) => change(&self.parts, result),
+            Seam::ClosesChannel(closes) if result.is_err() && closes(&self.parts, "check") => {
+                self.parts.host.next();
+                result
+            }
             _ => result,
         })
     }

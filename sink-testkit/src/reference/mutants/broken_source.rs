@@ -127,6 +127,7 @@ impl Subscription for BrokenSubscription {
         let deliveries = match self.seam {
             Seam::Cancelled(settlement) => self.receive_in_task(max, settlement).await?,
             Seam::FirstRuntime => self.receive_in_task(max, Some(Settlement::Retry)).await?,
+            Seam::ReceiveError(change) => self.inner.receive(max).await.map_err(change)?,
             _ => self.inner.receive(max).await?,
         };
 

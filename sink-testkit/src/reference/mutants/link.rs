@@ -82,6 +82,10 @@ impl Memory {
         self.count.fetch_add(1, Ordering::SeqCst)
     }
 
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
+    }
+
     pub(super) fn back(&self) {
         self.count.fetch_sub(1, Ordering::SeqCst);
     }

@@ -37,6 +37,7 @@
 //! failed because of its fixture.
 
 mod additions;
+mod aftermath;
 mod answers;
 mod broken_sink;
 mod broken_source;
@@ -77,6 +78,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         receiving::MUTANTS,
         settling::MUTANTS,
         subscriptions::MUTANTS,
+        aftermath::MUTANTS,
     ]
     .into_iter()
     .flatten()

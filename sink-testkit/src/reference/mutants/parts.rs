@@ -32,6 +32,8 @@ pub(in crate::reference) struct Parts {
     /// The mutant's state for this sink. `host` is the state shared by all sinks of the host.
     pub(super) own: Arc<Memory>,
     pub(super) host: Arc<Memory>,
+    /// The host's counter at the time when the sink was built.
+    pub(super) host_count_at_build: u64,
 }
 
 impl Parts {
@@ -53,6 +55,7 @@ impl Parts {
             services: services.clone(),
             own: Arc::clone(&link.own),
             link,
+            host_count_at_build: host.count(),
             host,
         })
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::consume::{Received, SettleError, Settlement, SubscriptionPlan};
+use dispatch_api::consume::{Received, SettleError, Settlement, SourceError, SubscriptionPlan};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{DrainReport, SinkPlugin};
 use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, SinkError};
@@ -55,6 +55,9 @@ pub(in crate::reference) enum Seam {
     Outcome(&'static str, Outcome),
     /// Changes the result of a health check.
     Check(fn(&Parts, Result<(), SinkError>) -> Result<(), SinkError>),
+    /// Decides whether a failure of this call, `check` or `deliver`, closes the channel that the
+    /// host's sinks share. Every sink that exists at that time then fails its deliveries.
+    ClosesChannel(fn(&Parts, &str) -> bool),
     /// Replaces `Sink::drain`.
     Drain(fn(Draining) -> Later<DrainReport>),
 
@@ -80,6 +83,8 @@ pub(in crate::reference) enum Seam {
     Open(fn(&mut SubscriptionPlan, &Broker, &SourceSettings)),
     /// Changes a received message. The number counts its deliveries by this subscription.
     Received(fn(Received, u32) -> Received),
+    /// Changes the error of a receive.
+    ReceiveError(fn(SourceError) -> SourceError),
     /// Lets a cancelled receive continue, and settles its messages or, with `None`, holds them
     /// forever.
     Cancelled(Option<Settlement>),

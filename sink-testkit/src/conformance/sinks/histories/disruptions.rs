@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
-use dispatch_api::Envelope;
+use dispatch_api::{Envelope, SinkError};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -68,8 +68,7 @@ impl Host<'_> {
             }
             sleep(self.context.profile.margin()).await;
         }
-        self.context
-            .unchecked(format!("a fault that never hit ({fault})"));
+        self.context.unchecked(Failure::not_seen_to_hit(fault));
         Ok(failed)
     }
 
@@ -256,18 +255,34 @@ impl Host<'_> {
     pub(super) async fn recreate(&self, at: Target) -> Checked {
         let (context, place, fixture) = (self.context, self.place(at), self.fixture(at));
         self.verify(place).await?;
-        context
-            .of_fixture("delete a destination", fixture.delete(&place.destination))
-            .await?;
+        let has_check = matches!(self.check(at).await?, Some(Ok(())));
+        context.delete(fixture, &place.destination).await?;
         place.was_deleted.set(true);
         place.ledger.forget_acknowledgements();
         let envelope = context.envelope();
         let (result, ()) = tokio::try_join!(self.attempt(at, &envelope), self.attempt_beside(at))?;
         failed("a deleted destination", result)?;
+        if has_check {
+            // The result does not matter here, but the sink must not remember it.
+            self.check(at).await?;
+        }
         self.deliver_all(self.others(at)).await?;
         context
             .of_fixture("create a destination again", fixture.create(&place.name))
             .await?;
-        self.retry(at, || envelope.clone()).await
+        self.retry(at, || envelope.clone()).await?;
+
+        if !has_check {
+            return Ok(());
+        }
+        let has_recovered =
+            |result: &Option<Result<(), SinkError>>| !matches!(result, Some(Err(_)));
+        match context.poll_until(|| self.check(at), has_recovered).await? {
+            Some(Err(error)) => {
+                let step = "check a destination that exists again";
+                Err(Failure::new(step, "Ok", "an error").with_error(&error))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::batch::Answer;
 use dispatch_api::plugin::ErrorChain;
-use dispatch_api::{Envelope, ErrorClass, Sink};
+use dispatch_api::{Envelope, ErrorClass, Sink, SinkError};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -261,6 +261,12 @@ impl<'c> Host<'c> {
             }
         }
         Ok(result)
+    }
+
+    pub(super) async fn check(&self, at: Target) -> Checked<Option<Result<(), SinkError>>> {
+        let deadline = Instant::now() + self.context.profile.timeout;
+        let check = self.members[at as usize].sink.check(deadline);
+        self.context.ended("check", check).await
     }
 
     /// Retries a delivery until an attempt succeeds, as a dispatcher does.

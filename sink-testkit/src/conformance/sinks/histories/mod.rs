@@ -103,10 +103,15 @@ fn describe(label: &str, steps: &[Step]) -> String {
 /// Runs a fixed history, for cases that specify their own steps.
 pub(super) async fn run(context: &Context<'_>, limits: Limits, steps: &[Step]) -> Checked {
     let mut host = Host::start(context, limits, steps).await?;
+    let mut watches = Vec::new();
     for step in steps {
+        watches.extend(step.method_that_disconnects().map(|it| context.watch(it)));
         host.run(*step).await?;
     }
-    host.finish().await
+
+    host.finish().await?;
+    watches.into_iter().for_each(|it| context.expect_effect(it));
+    Ok(())
 }
 
 async fn no_history_loses_a_message_or_breaks_a_sink(context: &Context<'_>) -> Checked {

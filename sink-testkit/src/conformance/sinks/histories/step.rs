@@ -201,3 +201,15 @@ pub(in crate::conformance) fn not_offered(profiles: &[Profile]) -> Vec<Need> {
     missing.dedup();
     missing
 }
+
+impl Step {
+    /// Returns the fixture's method, if the step calls one whose only effect is on connections.
+    pub(super) const fn method_that_disconnects(self) -> Option<&'static str> {
+        match self {
+            Self::Restart(_) => Some("restart"),
+            Self::CloseIdle(_) => Some("close_idle"),
+            Self::FailOver(_) => Some("fail_over"),
+            _ => None,
+        }
+    }
+}

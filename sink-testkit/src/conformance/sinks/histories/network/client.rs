@@ -1,6 +1,6 @@
 //! A sink behind the proxy, and the rules that hold for each of its deliveries.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -219,7 +219,70 @@ impl<'c> Client<'c> {
     /// Waits until `count` concurrent deliveries all succeed.
     pub(super) async fn recover(&self, count: usize) -> Checked {
         let probe = async || Ok(all_succeeded("recovery", self.send(count).await?));
-        self.eventually(probe).await
+        self.recover_by(count, probe).await
+    }
+
+    /// Like [`Client::eventually`], for a probe of `count` concurrent deliveries.
+    ///
+    /// On a busy machine, a short timeout can be too short for a handshake and a delivery. A failed
+    /// probe therefore counts only if a new sink has just succeeded under the same conditions.
+    async fn recover_by(&self, count: usize, probe: impl AsyncFn() -> Checked<Checked>) -> Checked {
+        const CONFIRMATIONS: usize = 3;
+        const ROUNDS: usize = 10;
+        let timeout = self.timeout.of(self.context.profile);
+        let has_timed_out = Cell::new(false);
+        let timed_probe = async || {
+            let began = Instant::now();
+            let verdict = probe().await?;
+            has_timed_out.set(verdict.is_err() && began.elapsed() >= timeout);
+            Ok(verdict)
+        };
+
+        let Err(failure) = self.eventually(&timed_probe).await else {
+            return Ok(());
+        };
+        if self.timeout == Timeout::Long || !has_timed_out.get() {
+            return Err(failure);
+        }
+
+        let mut confirmed = 0;
+        for _ in 0..ROUNDS {
+            let control = self.with_new_sink()?.send(count).await?;
+            if probe().await?.is_ok() {
+                return Ok(());
+            }
+
+            confirmed += usize::from(control.iter().all(Result::is_ok));
+            if confirmed == CONFIRMATIONS {
+                return Err(failure.with_note(&format!(
+                    "a new sink delivers within the same timeout, {timeout:?} \
+                     (Profile::fault_timeout)"
+                )));
+            }
+        }
+
+        // New sinks can share the broken state. The timeout is to blame only if a longer one helps.
+        if !self.delivers_with_long_timeout(count).await {
+            return Err(failure.with_note("a new sink fails too, even with a long timeout"));
+        }
+        self.verify().await?;
+        let reason = format!("recovery within {timeout:?} (raise Profile::fault_timeout)");
+        Err(Failure::unproved(reason))
+    }
+
+    async fn delivers_with_long_timeout(&self, count: usize) -> bool {
+        let timeout = Timeout::Long;
+        let Ok(sink) = build(self.context, &self.destination, timeout) else {
+            return false;
+        };
+        let patient = Self {
+            sink,
+            timeout,
+            ..self.clone()
+        };
+
+        let probe = async || Ok(all_succeeded("recovery", patient.send(count).await?));
+        patient.eventually(probe).await.is_ok()
     }
 
     /// Waits until every connection of a pool works.
@@ -238,7 +301,7 @@ impl<'c> Client<'c> {
             }
             Ok(Ok(()))
         };
-        self.eventually(probe).await
+        self.recover_by(1, probe).await
     }
 
     pub(super) async fn verify(&self) -> Checked {

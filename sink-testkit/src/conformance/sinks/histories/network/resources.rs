@@ -51,6 +51,12 @@ impl Baseline {
         let under_load = async || {
             let bytes = bytes_in_flight(client, enough).await?;
             let traffic = client.proxy.traffic();
+            // On a busy machine the measurement can time out and empty a pool, which could not
+            // connect during the next one.
+            if bytes < enough {
+                client.recover_fully().await?;
+            }
+
             let expected = format!("{} bytes in flight, as before", self.bytes_in_flight);
             Ok(check(
                 bytes >= enough,
