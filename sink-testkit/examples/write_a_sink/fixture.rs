@@ -1,4 +1,5 @@
 use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use dispatch_api::plugin::Guarantees;
@@ -21,23 +22,41 @@ impl Adapter for Journal {
 
     fn profiles(&self) -> Vec<Profile> {
         let mut profile = Profile::sink("journal", &sink_journal::PLUGIN, Guarantees::new(true))
-            .with_capabilities([Capability::Description, Capability::Telemetry]);
+            .with_capabilities([
+                Capability::Description,
+                Capability::Telemetry,
+                Capability::Deletion,
+                Capability::Restart,
+            ]);
         // No socket is involved: time passes only when nothing else can happen.
         profile.clock = Clock::Paused;
         vec![profile]
     }
 
     async fn fixture(&self, _: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
-        Ok(Box::new(Files(TempDir::new()?)))
+        Ok(Box::new(Files {
+            journals: TempDir::new()?,
+            spare: TempDir::new()?,
+        }))
     }
 }
 
 /// A directory for one case; a destination is a file in it.
-struct Files(TempDir);
+struct Files {
+    journals: TempDir,
+    /// Holds a file while it is moved out of the sink's way.
+    spare: TempDir,
+}
 
 impl Files {
     fn destination(&self, name: &str) -> Destination {
-        Destination::new(self.0.path().join(name).display().to_string())
+        Destination::new(self.journals.path().join(name).display().to_string())
+    }
+
+    fn spare_path(&self, journal: &Path) -> PathBuf {
+        self.spare
+            .path()
+            .join(journal.file_name().unwrap_or_default())
     }
 }
 
@@ -62,17 +81,54 @@ impl Fixture for Files {
     }
 
     async fn stored(&self, destination: &Destination) -> Result<Vec<StoredMessage>, FixtureError> {
-        let text = fs::read_to_string(destination.name()).unwrap_or_default();
+        let path = Path::new(destination.name());
+        let text = fs::read_to_string(path).or_else(|_| fs::read_to_string(self.spare_path(path)));
+        let text = text.unwrap_or_default();
         // A line without an end is still being written.
         let whole = text.rfind('\n').map_or("", |end| &text[..end]);
         whole.lines().map(stored).collect()
     }
 
     async fn destinations(&self) -> Result<Vec<String>, FixtureError> {
-        let files = fs::read_dir(self.0.path())?;
+        let files = fs::read_dir(self.journals.path())?;
         files
             .map(|file| Ok(file?.path().display().to_string()))
             .collect()
+    }
+
+    // The next three methods let the suite look for lost messages.
+
+    async fn delete(&self, destination: &Destination) -> Result<(), FixtureError> {
+        Ok(fs::remove_file(destination.name())?)
+    }
+
+    /// With a broker, restart its process. Here each file is replaced by a copy, so that a sink which
+    /// kept it open would lose its later messages.
+    async fn restart(&self) -> Result<(), FixtureError> {
+        for journal in self.destinations().await? {
+            let copy = self.spare_path(Path::new(&journal));
+            fs::copy(&journal, &copy)?;
+            fs::rename(copy, journal)?;
+        }
+        Ok(())
+    }
+
+    /// With a broker, fill the queue or make it read-only. Here a directory takes the file's place,
+    /// because permissions would not stop root.
+    async fn set_writable(
+        &self,
+        destination: &Destination,
+        is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        let path = Path::new(destination.name());
+        if is_writable && path.is_dir() {
+            fs::remove_dir(path)?;
+            fs::rename(self.spare_path(path), path)?;
+        } else if !is_writable && path.is_file() {
+            fs::rename(path, self.spare_path(path))?;
+            fs::create_dir(path)?;
+        }
+        Ok(true)
     }
 }
 

@@ -10,5 +10,5 @@ extern crate self as sink_journal;
 pub use sink::PLUGIN;
 
 fn main() -> std::process::ExitCode {
-    sink_testkit::conformance::main(fixture::Journal, 29)
+    sink_testkit::conformance::main(fixture::Journal, 34)
 }
