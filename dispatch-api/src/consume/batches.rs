@@ -16,14 +16,14 @@ pub(super) struct Releases {
 }
 
 #[derive(Default)]
-struct Batch {
+struct GroupBatch {
     /// The number of settlements in progress.
     settling: usize,
     releases: Releases,
 }
 
 #[derive(Default)]
-pub(super) struct Batches(HashMap<String, Batch>);
+pub(super) struct Batches(HashMap<String, GroupBatch>);
 
 impl Batches {
     pub(super) fn settlement_started(&mut self, group: &str) {
@@ -48,7 +48,7 @@ impl Batches {
         self.0.remove(group).map(|batch| batch.releases)
     }
 
-    fn batch(&mut self, group: &str) -> &mut Batch {
+    fn batch(&mut self, group: &str) -> &mut GroupBatch {
         self.0.entry(group.to_owned()).or_default()
     }
 }

@@ -1,13 +1,13 @@
 //! What makes the queue source an application's only handle: sending, and the SDK's configuration.
 
 mod lookup;
+mod queue_sink;
 mod sdk_config;
 mod sibling;
-mod sink;
 
 use dispatch_api::{Outgoing, Receipt, Sender, SinkError};
 
-use self::sink::QueueSink;
+use self::queue_sink::QueueSink;
 use crate::receive::SqsQueue;
 
 impl SqsQueue {

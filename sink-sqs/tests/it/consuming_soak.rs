@@ -183,11 +183,11 @@ async fn a_queue_under_random_faults_ends_empty_with_the_poison_in_its_dead_lett
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn so_does_one_whose_settlements_are_gathered() {
+async fn batched_settlements_survive_random_faults() {
     soak(Consuming::standard().await, messages(), true, 11).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn so_does_a_fifo_queue() {
+async fn a_fifo_queue_survives_random_faults() {
     soak(Consuming::fifo().await, messages() / 3, true, 13).await;
 }

@@ -154,7 +154,7 @@ async fn digests_and_counts_that_an_emulator_leaves_out_are_not_missed() {
 }
 
 #[tokio::test]
-async fn a_receive_has_its_waiting_time_beside_the_limit_of_other_requests() {
+async fn a_long_poll_outlasts_the_request_timeout() {
     count_only_idle_time();
     let queue = Consuming::standard().await;
     let subscription = queue

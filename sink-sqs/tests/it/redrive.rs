@@ -115,7 +115,7 @@ async fn a_policy_that_may_not_be_written_keeps_the_subscription_from_opening() 
 
 /// Every receive counts as an attempt, even for messages blocked behind a failing one.
 #[tokio::test]
-async fn a_fifo_queue_with_a_redrive_policy_declared_here_or_not_brings_a_message_a_receive() {
+async fn a_fifo_redrive_policy_limits_receives_to_one_message() {
     const MESSAGES: usize = 40;
     for (policy, is_single) in [("none", false), ("declared", true), ("on the queue", true)] {
         let queue = Consuming::fifo().await;

@@ -317,7 +317,7 @@ async fn a_lone_gathered_settlement_does_not_wait_long() {
 }
 
 #[tokio::test]
-async fn a_part_of_an_extension_that_fails_is_lost_and_what_was_handled_is_deleted_all_the_same() {
+async fn messages_are_deleted_after_a_partly_failed_extension() {
     count_only_idle_time();
     let queue = Consuming::standard().await;
     for number in 0..10 {

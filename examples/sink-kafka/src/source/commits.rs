@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shared;
 use super::client::Position;
-use super::place::Place;
+use super::record_id::RecordId;
 use crate::errors;
 
 /// The delay before retrying a commit that was rejected because the group is rebalancing.
@@ -19,7 +19,7 @@ const REBALANCE_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A settlement that waits for a commit.
 pub(super) struct Waiter {
-    place: Place,
+    record_id: RecordId,
     result: oneshot::Sender<Result<(), SettleError>>,
 }
 
@@ -30,18 +30,18 @@ impl Shared {
     /// The commit runs even if the returned future is dropped.
     pub(super) fn commit(
         self: &Arc<Self>,
-        place: Place,
+        record_id: RecordId,
     ) -> impl Future<Output = Result<(), SettleError>> + use<> {
         let mut offsets = self.context.offsets();
-        let lease = offsets.take_lease(place);
-        let has_advanced = offsets.done(place);
-        let needs_refill = offsets.buffer.needs_refill(place.partition);
+        let lease = offsets.take_lease(record_id);
+        let has_advanced = offsets.done(record_id);
+        let needs_refill = offsets.buffer.needs_refill(record_id.partition);
         drop(offsets);
         if needs_refill {
             self.context.wakeup.notify_one();
         }
 
-        let committed = has_advanced.map(|it| it.then(|| self.join_commit(place)));
+        let committed = has_advanced.map(|it| it.then(|| self.join_commit(record_id)));
         async move {
             let Some(committed) = committed.ok_or(SettleError::Lost(None))? else {
                 // An earlier record is still unsettled. Its commit will cover this record too.
@@ -62,15 +62,15 @@ impl Shared {
 
     /// Commits the positions that the brokers have not confirmed, in the background.
     pub(super) fn repeat_commit(self: &Arc<Self>) -> Option<Committed> {
-        let place = self.context.offsets().all_unconfirmed().next()?;
-        Some(self.join_commit(place))
+        let record_id = self.context.offsets().all_unconfirmed().next()?;
+        Some(self.join_commit(record_id))
     }
 
     /// Joins the commit that follows the one in flight. Its first waiter starts it.
-    fn join_commit(self: &Arc<Self>, place: Place) -> Committed {
+    fn join_commit(self: &Arc<Self>, record_id: RecordId) -> Committed {
         let (result, committed) = oneshot::channel();
         let mut waiters = self.waiters();
-        waiters.push(Waiter { place, result });
+        waiters.push(Waiter { record_id, result });
         if waiters.len() == 1 {
             self.runtime.spawn(Arc::clone(self).run_commit());
         }
@@ -135,7 +135,7 @@ impl Shared {
     fn uncommitted(&self, waiters: &mut Vec<Waiter>) -> Vec<Position> {
         let offsets = self.context.offsets();
         for waiter in std::mem::take(waiters) {
-            match offsets.is_committed(waiter.place) {
+            match offsets.is_committed(waiter.record_id) {
                 Some(false) => waiters.push(waiter),
                 Some(true) => drop(waiter.result.send(Ok(()))),
                 None => drop(waiter.result.send(Err(handed_over()))),
@@ -143,9 +143,9 @@ impl Shared {
         }
 
         let topic_ids = self.context.topic_ids();
-        let position = |place: Place| Position {
-            place,
-            metadata: topic_ids.metadata(place.partition),
+        let position = |record_id: RecordId| Position {
+            record_id,
+            metadata: topic_ids.metadata(record_id.partition),
         };
         offsets.all_unconfirmed().map(position).collect()
     }

@@ -10,8 +10,8 @@ use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog};
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
-use super::place::Place;
 use super::record::StoredRecord;
+use super::record_id::RecordId;
 use crate::client_config::TopicClient;
 use crate::options::is_topic;
 use crate::retention::Retention;
@@ -124,13 +124,13 @@ impl Shared {
     /// the dead-letter topic. The record stays uncommitted until its dead letter is stored.
     pub(super) fn dead_letter_later(
         self: &Arc<Self>,
-        place: Place,
+        record_id: RecordId,
         record: Arc<StoredRecord>,
         delay: Duration,
     ) {
-        if self.context.offsets().mark_spent(place) {
+        if self.context.offsets().mark_spent(record_id) {
             self.runtime
-                .spawn(move_spent(Arc::downgrade(self), place, record, delay));
+                .spawn(move_spent(Arc::downgrade(self), record_id, record, delay));
         }
     }
 }
@@ -138,14 +138,14 @@ impl Shared {
 /// Repeats a dead letter until it is stored, or until the subscription no longer holds the record.
 async fn move_spent(
     subscription: Weak<Shared>,
-    place: Place,
+    record_id: RecordId,
     record: Arc<StoredRecord>,
     mut delay: Duration,
 ) {
     loop {
         sleep(delay).await;
         let holder = subscription.upgrade();
-        let Some(shared) = holder.filter(|it| it.context.offsets().is_held(place)) else {
+        let Some(shared) = holder.filter(|it| it.context.offsets().is_held(record_id)) else {
             return;
         };
         let Some(policy) = &shared.dead_letter else {
@@ -154,7 +154,7 @@ async fn move_spent(
 
         let Err(error) = policy.store(&record, &shared.context.meter).await else {
             // If this commit fails, the subscription repeats it.
-            drop(shared.commit(place));
+            drop(shared.commit(record_id));
             return shared.context.wakeup.notify_one();
         };
 

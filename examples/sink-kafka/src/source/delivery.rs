@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::copies::Retries;
-use super::place::Place;
 use super::record::StoredRecord;
+use super::record_id::RecordId;
 
 /// The shortest delay before a record is redelivered from memory. It prevents a busy loop.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const MAX_AWAITED_DELAY: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct KafkaDelivery {
     pub(super) shared: Arc<Shared>,
-    pub(super) place: Place,
+    pub(super) record_id: RecordId,
     pub(super) record: Arc<StoredRecord>,
     pub(super) received: Received,
     /// Whether the subscription has taken the record back, in which case `drop` must not put it back.
@@ -37,7 +37,7 @@ impl KafkaDelivery {
     /// the record.
     async fn apply(&self, settlement: Settlement) -> Result<(), SettleError> {
         // A commit checks this itself.
-        if settlement != Settlement::Ack && !self.shared.context.offsets().is_held(self.place) {
+        if settlement != Settlement::Ack && !self.shared.context.offsets().is_held(self.record_id) {
             return Err(SettleError::Lost(None));
         }
 
@@ -54,7 +54,7 @@ impl KafkaDelivery {
                     self.is_back.store(true, Ordering::Relaxed);
                     let record = Arc::clone(&self.record);
                     self.shared
-                        .dead_letter_later(self.place, record, REDELIVERY_DELAY);
+                        .dead_letter_later(self.record_id, record, REDELIVERY_DELAY);
                     return Err(error.into());
                 }
                 self.commit(true).await
@@ -78,7 +78,7 @@ impl KafkaDelivery {
             Some(Retries::OwnTopic(writer)) => {
                 let mut copy = record.to_copy(Some(&next));
                 // The original's producer may have another partitioner.
-                copy.partition = Some(self.place.partition);
+                copy.partition = Some(self.record_id.partition);
                 writer.store(copy, deadline).await.map(drop)
             }
         };
@@ -92,7 +92,7 @@ impl KafkaDelivery {
                         .context
                         .offsets()
                         .at_end
-                        .remove(&self.place.partition);
+                        .remove(&self.record_id.partition);
                 }
                 self.commit(true).await
             }
@@ -113,11 +113,11 @@ impl KafkaDelivery {
         self.is_back.store(true, Ordering::Relaxed);
 
         let mut offsets = self.shared.context.offsets();
-        if !offsets.is_held(self.place) {
+        if !offsets.is_held(self.record_id) {
             return Err(SettleError::Lost(None));
         }
         offsets.buffer.delay(
-            self.place,
+            self.record_id,
             Instant::now() + REDELIVERY_DELAY,
             Arc::new(record),
         );
@@ -127,7 +127,7 @@ impl KafkaDelivery {
 
     async fn commit(&self, is_copied: bool) -> Result<(), SettleError> {
         self.is_back.store(true, Ordering::Relaxed);
-        let committed = self.shared.commit(self.place).await;
+        let committed = self.shared.commit(self.record_id).await;
         committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
 
@@ -136,7 +136,7 @@ impl KafkaDelivery {
     fn put_back(&self, delay: Duration) -> bool {
         let context = &self.shared.context;
         let (due, record) = (Instant::now() + delay, Arc::clone(&self.record));
-        let is_back = context.offsets().put_back(self.place, due, record);
+        let is_back = context.offsets().put_back(self.record_id, due, record);
         if is_back {
             context.wakeup.notify_one();
         }

@@ -156,8 +156,8 @@ impl Shared {
     fn store(&self, message: &BorrowedMessage<'_>) -> bool {
         let record = Arc::new(StoredRecord::new(message));
         let mut offsets = self.context.offsets();
-        let place = offsets.take(message.partition(), message.offset());
-        place.is_some_and(|place| offsets.buffer.push(place, record))
+        let record_id = offsets.take(message.partition(), message.offset());
+        record_id.is_some_and(|record_id| offsets.buffer.push(record_id, record))
     }
 
     /// Lets a new member finish joining. If librdkafka is closed while it joins, it may not leave

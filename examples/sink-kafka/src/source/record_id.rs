@@ -2,7 +2,7 @@
 
 /// Identifies a record within one assignment of its partition to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct RecordId {
     pub(super) partition: i32,
     pub(super) offset: i64,
     pub(super) assignment: u64,
