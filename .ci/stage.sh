@@ -356,6 +356,10 @@ stage_semver() {
     scripts/semver.sh
 }
 
+stage_minimum_rust() {
+    scripts/minimum_rust.sh
+}
+
 stage_install() {
     scripts/install.sh
 
