@@ -29,6 +29,7 @@ use dispatch_api::consume::{
 use dispatch_api::message::HeaderField;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{ErrorClass, Sender};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use sink_sqs as _; // links the plugin
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -64,6 +65,7 @@ impl App {
 #[tokio::main]
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().init();
+    raise_file_limit();
     let hangup = signal(SignalKind::hangup())?;
     let mut terminate = signal(SignalKind::terminate())?;
 
@@ -84,6 +86,16 @@ async fn main() -> Result<()> {
         stop.by(Instant::now() + DRAIN_TIMEOUT);
     });
     running.await
+}
+
+/// Each request in flight needs a file. With the usual limit of 1,024, destinations that hang could
+/// use up the files of the other tenants.
+fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
 }
 
 async fn reload_on(mut signal: Signal, path: &str, initial: &Config, routing: &Routing) {
