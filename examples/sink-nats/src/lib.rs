@@ -97,7 +97,7 @@
 //! | `OutRetry` | config | The source does not support `out_retry`. Settle with `retry_after` instead. |
 //! | `PermissionDenied` | config | Allow the subject that the error names. |
 //! | `ConsumerUnavailable`, `TooManyReceives`, `ReceiveStopped` | transient | Call `receive` again. |
-//! | `MaxAckPending` | transient | Raise the consumer's `max_ack_pending` and restart its subscribers, or set `max_attempts` so that failing messages are dead-lettered. |
+//! | `MaxAckPending` | transient | Raise the consumer's `max_ack_pending` on the server, update the option if you set it, and restart the subscribers. Alternatively, set `max_attempts` so that failing messages are dead-lettered. |
 //! | `DeadLettersPending` | transient | With `until_empty`, a dead letter cannot be stored. The log names the cause. |
 //! | `MessagesWithheld` | transient | With `until_empty`, messages are pending but none is delivered. Check the consumer's `pause_until` and `replay_policy`. |
 //! | `SubscriptionClosed` | permanent | Open another subscription. |

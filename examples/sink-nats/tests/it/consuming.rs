@@ -150,7 +150,9 @@ async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
     subscription.limit_wait(Duration::from_secs(2));
     let error = subscription.receive(at_most(1)).await.unwrap_err();
     assert_eq!(parts(&error), ("transient", "MaxAckPending"));
-    assert!(error.text().contains("max_ack_pending of 1"), "{error}");
+    for part in ["max_ack_pending of 1", "on the server", "restart"] {
+        assert!(error.text().contains(part), "{error}");
+    }
 }
 
 #[tokio::test]
