@@ -40,8 +40,9 @@ find dispatch-api/src -name '*.rs' -exec perl -0pi -e '
     s/#\[doc\(hidden\)\]\s*((?:#\[[^\]]*\]\s*)*)pub (?=use |(?:const |async )?fn |mod (?!__private))/$1pub(crate) /g' {} +
 # The former names at the crate root are all hidden, and some are aliases of other hidden items.
 sed -i 's/^pub use /pub(crate) use /' dispatch-api/src/compat.rs
-# A trait method cannot be private.
-! grep -rnw admission "${plugins[@]/%//src}" || fail "Sink::admission is hidden"
+# A trait method cannot be private, so `Sink::admission` gets a name that no plugin knows.
+find dispatch-api/src -name '*.rs' -exec sed -i 's/\badmission(/hidden_admission(/g' {} +
+grep -q 'fn hidden_admission(' dispatch-api/src/contract/sink.rs || fail "cannot find Sink::admission"
 cargo check --workspace --lib 2>check.log ||
     fail "$(grep -A 12 '^error' check.log)"
 echo "${plugins[*]}: each compiles with the documented API alone"
