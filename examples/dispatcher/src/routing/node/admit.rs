@@ -11,13 +11,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::Envelope;
 use tokio::time::{Instant, sleep};
 
 use super::lock;
 use super::router::Router;
-use crate::model::{NewHook, Placed, Result, StoreError};
+use crate::model::{Life, Lives as _, NewHook, Placed, Result, StoreError};
 use crate::routing::rules::place::Placement;
 use crate::routing::table::log::Epoch;
+use crate::routing::table::route::is_managed_by;
 use crate::tenant::TenantKey;
 
 /// How often a hook is placed while its route keeps changing.
@@ -42,8 +44,15 @@ impl Router<'_> {
     where
         F: Future<Output = Result<Written<T>>>,
     {
+        let admitted_in = self.state.life(TenantKey::of_hook(&hook.envelope).name());
+
         for _ in 0..MAX_ATTEMPTS {
             let placed = self.place(hook.unplaced()).await?;
+            if self.has_outlasted_tenant(&hook.envelope, admitted_in) {
+                let cause = "the source's route is changing, because the tenant was deleted";
+                return Err(StoreError::Unavailable(cause.into()));
+            }
+
             let epoch = placed.epoch();
             match write(placed).await? {
                 Written::Done(result) => return Ok(result),
@@ -52,6 +61,17 @@ impl Router<'_> {
             }
         }
         Err(StoreError::Overload)
+    }
+
+    /// Whether the node has learned that it admitted this hook for a deleted tenant. The current
+    /// routes may be those of a successor, because a deletion does not wait for a stalled node.
+    fn has_outlasted_tenant(self, hook: &Envelope, admitted_in: Life) -> bool {
+        let tenant = TenantKey::of_hook(hook).name();
+        let life = self.state.life(tenant);
+
+        // A later request belongs to the successor, unless a source of the deleted tenant verified it.
+        life != admitted_in
+            && (life.began_later(hook.received_at()) || is_managed_by(hook.source_id(), tenant))
     }
 
     /// The hooks that one change has outdated share one read of the routes.

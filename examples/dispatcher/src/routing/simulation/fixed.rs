@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::history::History;
 use super::model::{DEFAULT_TENANT, Entry, File, Name, Order, Sink, Time};
-use super::scenario::Action::{Fail, Leave, Put, Reload, Start};
+use super::scenario::Action::{Delete, Fail, Follow, Freeze, Leave, Put, Reload, Start};
 use super::scenario::{Action, Scenario, Step, Traffic};
 use super::{checker, simulate};
 
@@ -243,4 +243,66 @@ fn an_address_changes_although_each_node_has_a_wrong_one_for_another_sink() {
     assert_eq!(destinations(&history), [1, 2, 3].into());
     let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
     assert_eq!(receipts.filter(|it| it.at < 20_000).count(), 9);
+}
+
+#[test]
+fn a_request_that_outlasts_its_tenant_never_reaches_a_successor() {
+    let (slot, tenant, follower) = (1, "acme", "acme.own");
+    let create = |at, destination| {
+        let sink = file(&[("acme.a", destination)], &[]).sinks.remove(0);
+        let sinks = Some(vec![Entry::Inline(sink)]);
+        let source = follower;
+        [
+            (
+                at,
+                Put {
+                    slot,
+                    tenant,
+                    sinks,
+                },
+            ),
+            (at + 500, Follow { slot, source }),
+        ]
+    };
+
+    // Of the first 20 requests, the node reads 15 only after its freeze. At a shared source, those
+    // belong to the successor, as do the 20 later ones.
+    for (source, has_successor, expected) in [
+        (SOURCE, false, 0),
+        (SOURCE, true, 35),
+        (follower, false, 0),
+        (follower, true, 20),
+    ] {
+        let requests = Action::Traffic(Traffic {
+            source,
+            tenant,
+            is_enqueued: false,
+            slot: Some(0),
+            count: 20,
+            gap: 1,
+        });
+
+        // The node freezes beyond its lease, while a request is admitted but not stored.
+        let mut steps = Vec::from(create(0, 1));
+        steps.extend([
+            (2_000, requests.clone()),
+            (
+                2_005,
+                Freeze {
+                    slot: 0,
+                    lasts: 60_000,
+                },
+            ),
+            (2_100, Delete { slot, tenant }),
+        ]);
+        if has_successor {
+            steps.extend(create(55_000, 2));
+            steps.push((70_000, requests.clone()));
+        }
+
+        let history = run(&[file(&[("shared", 0)], &[])], steps);
+        let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
+        let at_successor = receipts.filter(|it| it.destination == 2).count();
+        assert_eq!(at_successor, expected, "{}", history.trace(|_| true));
+    }
 }

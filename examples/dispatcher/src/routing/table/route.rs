@@ -121,7 +121,7 @@ pub(crate) fn may_be_equal(one: Option<&Arc<str>>, other: Option<&Arc<str>>) -> 
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
-/// Whether this is the name of a sink that the tenant defines through the admin API.
+/// Whether this is the name of a sink or source that the tenant defines through the admin API.
 pub(crate) fn is_managed_by(name: &str, tenant: &str) -> bool {
     name.strip_prefix(tenant)
         .is_some_and(|rest| rest.starts_with([':', '.']))

@@ -85,11 +85,7 @@ impl<'a> Case<'a> {
     }
 
     fn expires_early(&self, reroute: &Reroute) -> bool {
-        let arrived_at = self
-            .accepted
-            .request
-            .map_or(self.accepted.at, |it| it.arrived_at);
-        reroute.span.until - arrived_at < self.run.scenario.patience
+        reroute.span.until - self.arrived_at() < self.run.scenario.patience
             || self.knows_route(reroute) && !self.is_lost_to_all(reroute)
     }
 

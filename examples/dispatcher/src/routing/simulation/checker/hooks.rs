@@ -122,11 +122,7 @@ impl<'a> Case<'a> {
     }
 
     fn reaches_successor(&self, receipt: &Receipt) -> bool {
-        self.run.history.deletions.iter().any(|it| {
-            it.tenant == self.accepted.hook.tenant
-                && self.number <= it.last_hook
-                && receipt.revision > it.revision
-        })
+        self.deletions().any(|it| receipt.revision > it.revision)
     }
 
     fn may_leave(&self, reroute: &Reroute) -> bool {

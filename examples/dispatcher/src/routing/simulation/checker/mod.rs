@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::history::{
-    Accepted, History, Lane, Load, NodeId, Reroute, RerouteEnd, Skips, Span, Version,
+    Accepted, Deletion, History, Lane, Load, NodeId, Reroute, RerouteEnd, Skips, Span, Version,
 };
 use super::model::{DEFAULT_TENANT, File, Order, Routes, Sink, Time, followed_tenant};
 use super::scenario::Scenario;
@@ -255,11 +255,22 @@ impl<'a> Case<'a> {
         self.active().chain(loads)
     }
 
-    /// Whether its tenant was deleted after it was accepted, and before this time.
-    fn is_deleted_by(&self, time: Time) -> bool {
-        self.run.history.deletions.iter().any(|it| {
-            it.tenant == self.accepted.hook.tenant && self.number <= it.last_hook && it.at <= time
+    /// The deletions of its tenant after it arrived. A request belongs to the tenant that admitted
+    /// it, even if it is stored only after the deletion.
+    fn deletions(&self) -> impl Iterator<Item = &Deletion> {
+        self.run.history.deletions.iter().filter(|it| {
+            it.tenant == self.accepted.hook.tenant
+                && (self.number <= it.last_hook || self.arrived_at() < it.at)
         })
+    }
+
+    fn is_deleted_by(&self, time: Time) -> bool {
+        self.deletions().any(|it| it.at <= time)
+    }
+
+    fn arrived_at(&self) -> Time {
+        let request = self.accepted.request;
+        request.map_or(self.accepted.at, |it| it.arrived_at)
     }
 
     /// Whether a node with other options may have sent what was meant for one destination to another.

@@ -189,6 +189,29 @@ async fn enqueue(db: &Database, source: &str, first: usize, last: usize) {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
+async fn a_stale_node_does_not_store_a_deleted_tenants_hook_for_its_successor() {
+    let (db, to) = (Database::create().await, Arrivals::default());
+    let file = || to.file(&[("orders", "shared")]);
+    let (node, stale) = (Node::open(&db, file()).await, Node::open(&db, file()).await);
+    put(&[&node, &stale], "acme", &[to.sink("old")]).await;
+    let in_flight = stale.select("for the deleted tenant");
+
+    node.store.delete_tenant("acme").await.unwrap();
+    let removal = RouteChange::set(RouteTable::new()).without_tenant("acme");
+    node.apply(removal, None).await;
+    put(&[&node], "acme", &[to.sink("new")]).await;
+
+    let rejected = stale.store.insert(in_flight).await.unwrap_err();
+    assert!(rejected.to_string().contains("was deleted"), "{rejected}");
+
+    // Its time is before the deletion too, as on a node whose clock is slow.
+    let later = node.select("for the successor");
+    assert_eq!(node.store.insert(later).await.unwrap(), Kept::New);
+    assert_eq!(db.bodies().await, ["for the successor"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_stale_node_stores_a_hook_by_the_current_routes_or_not_at_all() {
     let (db, to) = (Database::create().await, Arrivals::default());
     let file = || to.file(&[("orders", "shared")]);
