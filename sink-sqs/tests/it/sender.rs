@@ -48,41 +48,50 @@ fn with_attributes(count: usize) -> Outgoing {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
-    let burst = std::env::var("SINK_SQS_BURST_MESSAGES")
-        .map_or(sized(2_000, 5_000), |it| it.parse().unwrap());
-    // With the limit on bytes, the sink rejects most sends at first.
-    for (count, queue_max) in [(burst, None), (sized(400, 2_000), Some(20_000))] {
-        let server = server().await;
-        let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
-            (it.max_message_bytes, it.batch_queue_max_bytes) = (queue_max, queue_max);
-        }));
-        let sends = (0..count).map(|number: usize| {
-            let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
-            // Starts in order, and continues on any thread.
-            let mut send = Box::pin(sender.send(message));
-            match (&mut send).now_or_never() {
-                // Other threads can finish the send while this one is preempted.
-                Some(result) => std::future::ready(result).left_future(),
-                None => tokio::spawn(send).map(Result::unwrap).right_future(),
-            }
-        });
-        try_join_all(sends).await.unwrap();
+/// Sends a burst to four groups, checks their order, and returns the number of requests.
+async fn send_burst(count: usize, queue_max: Option<u64>) -> usize {
+    let server = server().await;
+    let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
+        (it.max_message_bytes, it.batch_queue_max_bytes) = (queue_max, queue_max);
+    }));
+    let sends = (0..count).map(|number| {
+        let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
+        // Starts in order, and continues on any thread.
+        let mut send = Box::pin(sender.send(message));
+        match (&mut send).now_or_never() {
+            // Other threads can finish the send while this one is preempted.
+            Some(result) => std::future::ready(result).left_future(),
+            None => tokio::spawn(send).map(Result::unwrap).right_future(),
+        }
+    });
+    try_join_all(sends).await.unwrap();
 
-        let mut next = HashMap::new();
-        for message in server.messages(FIFO_QUEUE).unwrap() {
-            let group: usize = message.group_id.unwrap().parse().unwrap();
-            let expected = next.entry(group).or_insert(group);
-            assert_eq!(message.body, expected.to_string());
-            *expected += 4;
-        }
-        assert!(next.len() == 4 && next.values().all(|next| *next >= count));
-        let requests = server.requests_of(Operation::SendMessageBatch).len();
-        if queue_max.is_none() {
-            assert!(requests <= count / 10 + count / 100, "{requests} requests");
-        }
+    let mut next = HashMap::new();
+    for message in server.messages(FIFO_QUEUE).unwrap() {
+        let group: usize = message.group_id.unwrap().parse().unwrap();
+        let expected = next.entry(group).or_insert(group);
+        assert_eq!(message.body, expected.to_string());
+        *expected += 4;
     }
+    assert!(next.len() == 4 && next.values().all(|next| *next >= count));
+    server.requests_of(Operation::SendMessageBatch).len()
+}
+
+/// On one thread, every send starts before the first request. With more threads, the sink can
+/// overtake a preempted caller, and then sends the few messages that it has.
+#[tokio::test]
+async fn a_burst_arrives_in_full_batches() {
+    assert_eq!(send_burst(2_000, None).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_arrives_in_the_order_of_each_group() {
+    let count = std::env::var("SINK_SQS_BURST_MESSAGES")
+        .map_or(sized(2_000, 5_000), |it| it.parse().unwrap());
+    send_burst(count, None).await;
+
+    // With the limit on bytes, the sink rejects most sends at first.
+    send_burst(sized(400, 2_000), Some(20_000)).await;
 }
 
 /// `SINK_SQS_BURST_MESSAGES` sets the number of sends. The number of requests depends on the
