@@ -44,13 +44,19 @@ impl Router<'_> {
     where
         F: Future<Output = Result<Written<T>>>,
     {
-        let admitted_in = self.state.life(TenantKey::of_hook(&hook.envelope).name());
+        let tenant = TenantKey::of_hook(&hook.envelope).name();
+        let admitted_in = {
+            let view = self.state.view();
+            if view.has_source_of_predecessor(hook.envelope.source_id(), tenant) {
+                return Err(tenant_deleted());
+            }
+            view.active.life(tenant)
+        };
 
         for _ in 0..MAX_ATTEMPTS {
             let placed = self.place(hook.unplaced()).await?;
             if self.has_outlasted_tenant(&hook.envelope, admitted_in) {
-                let cause = "the source's route is changing, because the tenant was deleted";
-                return Err(StoreError::Unavailable(cause.into()));
+                return Err(tenant_deleted());
             }
 
             let epoch = placed.epoch();
@@ -133,4 +139,8 @@ impl Router<'_> {
             sleep(APPLY_POLL_INTERVAL).await;
         }
     }
+}
+
+fn tenant_deleted() -> StoreError {
+    StoreError::Unavailable("the source's route is changing, because the tenant was deleted".into())
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use dispatch_api::__private::build_keyed;
+use dispatch_api::__private::{build_keyed, with_sinks_of_tenant};
 use dispatch_api::dispatch::{Dispatcher, Stop};
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, SinkKey};
@@ -24,6 +24,7 @@ use crate::store::contract::fixture::spec;
 
 /// The destination that asks for a retry in an hour.
 const DOWN: &str = "down";
+const OWN_SOURCE: &str = "acme.own";
 
 /// Each destination with the body that it received.
 #[derive(Clone, Debug, Default)]
@@ -132,14 +133,11 @@ impl Node {
         self.store.close().await.unwrap();
     }
 
-    async fn apply(&self, routes: RouteChange, managed: Option<&str>) {
+    async fn apply(&self, routes: RouteChange, managed: Option<RouteId>) {
         let stored = self.store.config_changes(Revision::default()).await;
         let change = Change {
             routes,
-            managed: managed
-                .iter()
-                .map(|id| RouteId::Tenant((*id).to_owned()))
-                .collect(),
+            managed: managed.into_iter().collect(),
             revision: stored.unwrap().revision,
             file: None,
         };
@@ -152,8 +150,11 @@ impl Node {
 
     /// A hook of `acme` with the sinks that ingest selects.
     fn select(&self, body: &str) -> NewHook {
-        let (envelope, routes) = (envelope(body).with_dedupe_key(body), self.routes.snapshot());
-        let mut hook = hook(envelope);
+        self.select_for(envelope(body).with_dedupe_key(body))
+    }
+
+    fn select_for(&self, envelope: Envelope) -> NewHook {
+        let (mut hook, routes) = (hook(envelope), self.routes.snapshot());
         hook.sinks = routes.route(&hook.envelope, &[]).unwrap().sinks;
         let undecided = Vec::new();
         *hook.selection = Some(Selection { routes, undecided });
@@ -176,7 +177,23 @@ async fn put(nodes: &[&Node], tenant: &str, sinks: &[NamedSink]) {
         .unwrap();
     for node in nodes {
         let table = RouteTable::new().with_tenant(tenant, sinks.iter().cloned());
-        node.apply(RouteChange::set(table), Some(tenant)).await;
+        let id = RouteId::Tenant(tenant.to_owned());
+        node.apply(RouteChange::set(table), Some(id)).await;
+    }
+}
+
+/// The same for the source `acme.own`, which uses its tenant's sinks.
+async fn put_own_source(nodes: &[&Node]) {
+    let (key, spec) = (ConfigKey::source("acme", "own"), spec("own"));
+    let stored = nodes[0].store.put_config(&key, &spec, Expect::Any).await;
+    assert!(stored.unwrap());
+    for node in nodes {
+        let table = RouteTable::new()
+            .with_source(OWN_SOURCE, [], HeaderForwarding::Default)
+            .with_only_tenant(OWN_SOURCE, "acme");
+        let change = RouteChange::set(with_sinks_of_tenant(table, OWN_SOURCE));
+        let id = RouteId::Source(OWN_SOURCE.to_owned());
+        node.apply(change, Some(id)).await;
     }
 }
 
@@ -208,6 +225,46 @@ async fn a_stale_node_does_not_store_a_deleted_tenants_hook_for_its_successor() 
     let later = node.select("for the successor");
     assert_eq!(node.store.insert(later).await.unwrap(), Kept::New);
     assert_eq!(db.bodies().await, ["for the successor"]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_deleted_tenants_source_admits_no_hook_for_its_successor() {
+    for (source, has_applied_successor, is_stored) in [
+        (OWN_SOURCE, false, false),
+        (OWN_SOURCE, true, true),
+        ("orders", false, true),
+    ] {
+        let (db, to) = (Database::create().await, Arrivals::default());
+        let file = || to.file(&[("orders", "shared")]);
+        let (node, stale) = (Node::open(&db, file()).await, Node::open(&db, file()).await);
+        let both = [&node, &stale];
+        put(&both, "acme", &[to.sink("old")]).await;
+        put_own_source(&both).await;
+
+        node.store.delete_tenant("acme").await.unwrap();
+        let removal = RouteChange::set(RouteTable::new()).without_tenant("acme");
+        node.apply(removal.without_source(OWN_SOURCE), None).await;
+        node.store.complete_deletion("acme", false).await.unwrap();
+
+        let informed = &both[..1 + usize::from(has_applied_successor)];
+        put(informed, "acme", &[to.sink("first")]).await;
+        put_own_source(informed).await;
+
+        // In every row, the stale node has read this route, but not the configuration that set it.
+        put(&[&node], "acme", &[to.sink("new")]).await;
+        stale.store.router().refresh().await.unwrap();
+
+        let id = HostServices::new().new_envelope_id();
+        let now = node.store.exact_time().await.unwrap();
+        let request = Envelope::new(id, source, now, "1").with_tenant("acme");
+        let result = stale.store.insert(stale.select_for(request)).await;
+
+        let row = format!("{source}, {has_applied_successor}: {result:?}");
+        let sinks: Vec<String> = db.get("SELECT ARRAY(SELECT sink FROM deliveries)").await;
+        assert_eq!(sinks, Vec::from_iter(is_stored.then_some("new")), "{row}");
+        assert_eq!(row.contains("was deleted"), !is_stored, "{row}");
+    }
 }
 
 #[tokio::test]
