@@ -41,7 +41,7 @@ find dispatch-api/src -name '*.rs' -exec perl -0pi -e '
 # The former names at the crate root are all hidden, and some are aliases of other hidden items.
 sed -i 's/^pub use /pub(crate) use /' dispatch-api/src/compat.rs
 # A trait method cannot be private, so `Sink::admission` gets a name that no plugin knows.
-find dispatch-api/src -name '*.rs' -exec sed -i 's/\badmission(/hidden_admission(/g' {} +
+find dispatch-api/src -name '*.rs' -exec sed -i 's/\badmission[(<]/hidden_&/g' {} +
 grep -q 'fn hidden_admission(' dispatch-api/src/contract/sink.rs || fail "cannot find Sink::admission"
 cargo check --workspace --lib 2>check.log ||
     fail "$(grep -A 12 '^error' check.log)"
