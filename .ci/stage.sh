@@ -17,8 +17,8 @@ TEST_PROGRAMS=$(target_dir)/test-programs.json
 dispatcher=$PROGRAMS/dispatcher
 baselines=$(target_dir)/baseline/debug
 declare -A old_commits=(
-    ["0.1.6"]=3576b794 ["0.1.5"]=56199151 ["0.1.4"]=d529f1ca ["0.1.3"]=6be5f35e
-    ["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a
+    ["0.1.7"]=ce95dc8c ["0.1.6"]=3576b794 ["0.1.5"]=56199151 ["0.1.4"]=d529f1ca
+    ["0.1.3"]=6be5f35e ["0.1.2"]=2b231882 ["0.1.1"]=ce319c1 ["0.1.0-update"]=a0f732a
 )
 
 ## Builds
@@ -380,7 +380,7 @@ stage_archive() {
 
 stage_older_release() {
     local release
-    for release in 0.1.6 0.1.5 0.1.4 0.1.3 0.1.2; do
+    for release in 0.1.7 0.1.6 0.1.5 0.1.4 0.1.3 0.1.2; do
         step "$release"
         upgrades "$baselines/dispatcher-${old_commits[$release]}" | scenarios
     done

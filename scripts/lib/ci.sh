@@ -2,7 +2,7 @@
 # Sourced by the scripts, from the root of the repository.
 
 # The release to build and compare with. The newest includes the interfaces of the others.
-BASELINE=${BASELINE:-ce95dc8c}
+BASELINE=${BASELINE:-01ce20dd}
 
 # Debian installs servers in the first, and `.ci/run --install` puts some tools in the second.
 PATH=$PATH:/usr/sbin:$PWD/.integration/bin

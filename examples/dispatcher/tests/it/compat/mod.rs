@@ -13,7 +13,7 @@
 //! - `metrics.txt` has the names, types and labels of the metrics.
 //! - `sql.txt` has the signatures of `dispatch.enqueue` and the columns of `dispatch.backlog`.
 //!
-//! A release that added none of these, such as 0.1.5 to 0.1.7, has no folder.
+//! A release that added none of these, such as 0.1.5 to 0.1.8, has no folder.
 //!
 //! `src/store/DATA-MODEL.md` explains how to write a store fixture.
 
