@@ -175,6 +175,16 @@ pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
     }
 }
 
+/// Returns the error for a record whose batch failed, and which librdkafka does not send again
+/// because a later batch has succeeded.
+pub(crate) fn unconfirmed(topic: &str) -> SinkError {
+    let text = format!(
+        "topic `{topic}`: the broker confirmed a later record but not this one, as can happen while \
+         a topic is new or a leader changes: send it again"
+    );
+    SinkError::transient(Outcome::Unknown, "BrokerError", text)
+}
+
 /// Returns the error for a record that waited too long to enter a working producer.
 pub(crate) fn overloaded(topic: &str) -> SinkError {
     let cause = "the producer is busy with the records of this and other topics: raise timeout_ms, \

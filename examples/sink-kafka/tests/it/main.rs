@@ -22,6 +22,7 @@ mod sending;
 mod support;
 #[path = "../../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+mod unconfirmed;
 mod until_empty;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;

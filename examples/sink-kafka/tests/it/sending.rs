@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dispatch_api::message::Message;
 use dispatch_api::plugin::HostServices;
-use dispatch_api::{Envelope, Outcome, Receipt, Sink as _};
+use dispatch_api::{Envelope, Outcome, Sink as _};
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Error};
 use rdkafka::{Message as _, Timestamp};
 use serde_json::json;
@@ -111,11 +111,6 @@ async fn a_record_that_librdkafka_retries_is_stored_once_with_the_time_of_its_ho
         let expected = Timestamp::CreateTime(received_at);
         assert_eq!(record.timestamp(), expected);
     }
-    // For a duplicate sequence number, the brokers do not report the original record's offset.
-    let known = Error::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER;
-    fail(&cluster, &[known]);
-    let receipt = sink.deliver(&envelope(), &ctx()).await.unwrap();
-    assert_eq!(receipt, Receipt::new());
 }
 
 #[tokio::test]

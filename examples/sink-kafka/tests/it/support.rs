@@ -62,6 +62,11 @@ impl Cluster {
 
     /// Returns all records in the first partition of [`TOPIC`], and asserts that there are `count`.
     pub(crate) fn stored(&self, count: usize) -> Vec<OwnedMessage> {
+        self.stored_in(TOPIC, count)
+    }
+
+    /// Like [`Cluster::stored`], for any topic.
+    pub(crate) fn stored_in(&self, topic: &str, count: usize) -> Vec<OwnedMessage> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.mock.bootstrap_servers())
             .set("group.id", "test")
@@ -69,10 +74,10 @@ impl Cluster {
             .create()
             .unwrap();
         let timeout = Duration::from_secs(10);
-        let (_, end) = consumer.fetch_watermarks(TOPIC, 0, timeout).unwrap();
+        let (_, end) = consumer.fetch_watermarks(topic, 0, timeout).unwrap();
         assert_eq!(end, i64::try_from(count).unwrap());
         let mut assignment = TopicPartitionList::new();
-        let added = assignment.add_partition_offset(TOPIC, 0, Offset::Beginning);
+        let added = assignment.add_partition_offset(topic, 0, Offset::Beginning);
         added.unwrap();
         consumer.assign(&assignment).unwrap();
         let next = |_| consumer.poll(timeout).expect("a message within 10 s");

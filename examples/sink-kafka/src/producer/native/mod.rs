@@ -23,6 +23,9 @@ use super::window::Admission;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
 
+/// The offset with which a broker responds to a batch that it already has.
+const DUPLICATE_OFFSET: i64 = -1;
+
 /// The result of a record, as its caller receives it.
 pub(super) type Report = Result<Delivery, SinkError>;
 
@@ -46,7 +49,12 @@ pub(super) struct Rejected {
 /// The result of a record, as librdkafka reports it.
 pub(super) enum Reported {
     Stored(Delivery),
-    Failed { code: Code, partition: i32 },
+    /// librdkafka reports success, but no broker has. See [`is_confirmed`].
+    Unconfirmed,
+    Failed {
+        code: Code,
+        partition: i32,
+    },
 }
 
 /// What a lookup has learned.
@@ -165,6 +173,7 @@ impl ProducerContext for Context {
 
     fn delivery(&self, result: &DeliveryResult<'_>, ticket: Box<Ticket>) {
         let reported = match result {
+            Ok(message) if !is_confirmed(message.offset()) => Reported::Unconfirmed,
             Ok(message) => Reported::Stored(Delivery {
                 partition: message.partition(),
                 offset: message.offset(),
@@ -177,4 +186,13 @@ impl ProducerContext for Context {
         };
         (self.on_report)(*ticket, reported);
     }
+}
+
+/// Whether a successful report with this offset comes from a broker's response.
+///
+/// When a batch succeeds, librdkafka assumes that the partition also has the earlier batches that
+/// failed, and reports them without an offset. But a partition that does not know the producer, as
+/// in a new topic, accepts any sequence number.
+fn is_confirmed(offset: i64) -> bool {
+    offset >= 0 || offset == DUPLICATE_OFFSET
 }

@@ -32,12 +32,17 @@ impl State {
                 self.wear.record_success(id, delivery.partition);
                 Ok(delivery)
             }
+            Reported::Unconfirmed => Err(errors::unconfirmed(self.name(id))),
             Reported::Failed { code, partition } => {
                 let code = self.account_for_failure(id, client, code, partition);
-                let name = self.topics.get(&id).map_or("", |topic| &topic.name);
-                Err(errors::failed(code, name, true))
+                Err(errors::failed(code, self.name(id), true))
             }
         }
+    }
+
+    /// Returns the topic's name, or nothing if its last sink has gone.
+    fn name(&self, id: TopicId) -> &str {
+        self.topics.get(&id).map_or("", |topic| &topic.name)
     }
 
     fn leave_turn(&mut self, id: TopicId, admission: Admission, reported: &Reported) {
