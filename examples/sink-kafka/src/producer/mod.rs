@@ -11,6 +11,7 @@
 //! | `native::leftovers` | Keeps a topic's records in order when they change producers |
 
 mod backlog;
+mod client;
 mod headers;
 mod native;
 mod record;
@@ -18,7 +19,7 @@ mod set;
 mod settings;
 mod shared;
 mod state;
-mod topic_id;
+mod topic_key;
 mod wear;
 mod window;
 
@@ -33,7 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use self::backlog::Backlog;
-use self::native::Report;
+use self::client::Report;
 pub(crate) use self::record::Record;
 use self::set::Membership;
 pub(crate) use self::set::ProducerSet;
@@ -116,13 +117,14 @@ impl TopicProducer {
         let Membership { producer, topic } = membership;
 
         let (caller, mut report) = oneshot::channel();
-        let number = producer.change(|state| state.submit(*topic, record, slot, caller, deadline));
+        let number = producer
+            .change(|state| state.submit(*topic, record, slot, caller, deadline, Instant::now()));
         let mut waiting = WithdrawOnDrop { membership, number };
 
         let report = match timeout_at(deadline, &mut report).await {
             Ok(report) => report.ok(),
             Err(_) => {
-                producer.change(|state| state.expire(*topic, number));
+                producer.change(|state| state.expire(*topic, number, Instant::now()));
                 report.try_recv().ok()
             }
         };

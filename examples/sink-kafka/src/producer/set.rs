@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, Weak};
 use dispatch_api::plugin::{HostServices, Pool};
 
 use super::backlog::Size;
+use super::client::Leftovers;
 use super::lock;
-use super::native::Leftovers;
 use super::settings::Settings;
 use super::shared::SharedProducer;
-use super::topic_id::TopicId;
+use super::topic_key::TopicKey;
 
 /// The most producers for one set of settings. A producer has five requests in flight for each
 /// broker, and a request carries one partition, so a single one would be slow on many topics. Each
@@ -51,7 +51,7 @@ impl ProducerSet {
     /// Returns the topic's membership. A new topic joins the producer that has the fewest.
     pub(super) fn join(&self, topic: &str) -> Arc<Membership> {
         share(&self.memberships, topic, || {
-            let leftovers = share(self.services.pool(), topic, Leftovers::default);
+            let leftovers = share(self.services.pool(), topic, Leftovers::new);
             let producer = self.least_used();
             let topic = producer.state().add_topic(topic, leftovers);
             Membership { producer, topic }
@@ -77,7 +77,7 @@ impl ProducerSet {
 /// order.
 pub(super) struct Membership {
     pub(super) producer: Arc<SharedProducer>,
-    pub(super) topic: TopicId,
+    pub(super) topic: TopicKey,
 }
 
 impl Drop for Membership {

@@ -10,8 +10,9 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
+use super::client::{NativeResult, Ticket};
 use super::lock;
-use super::native::{NativeProducer, Reported, Ticket};
+use super::native::{NativeProducer, NativeTicket};
 use super::settings::Settings;
 use super::state::{Lookup, Next, State};
 use crate::client::HandshakeErrors;
@@ -22,7 +23,7 @@ const MAX_LOOKUPS: usize = 8;
 
 pub(super) struct SharedProducer {
     settings: Arc<Settings>,
-    state: Mutex<State>,
+    state: Mutex<State<NativeProducer>>,
     /// Shared by successive clients, because they all use the same credentials.
     handshake_errors: HandshakeErrors,
     /// Runs the task, so that a caller on an idle runtime holds up no other.
@@ -38,6 +39,7 @@ impl SharedProducer {
             settings.timeout,
             settings.linger(),
             handshake_errors.clone(),
+            Instant::now(),
         );
         Arc::new(Self {
             state: Mutex::new(state),
@@ -50,12 +52,15 @@ impl SharedProducer {
     }
 
     /// Locks the state, for a step that cannot give the task any work.
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State<NativeProducer>> {
         lock(&self.state)
     }
 
     /// Changes the state, and wakes the task if that has given it work.
-    pub(super) fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn change<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut State<NativeProducer>) -> T,
+    ) -> T {
         let mut state = self.state();
         let output = change(&mut state);
         let needs_task = state.take_needs_task();
@@ -89,16 +94,16 @@ impl SharedProducer {
     fn open(self: &Arc<Self>) -> JoinHandle<Result<NativeProducer, SinkError>> {
         let (settings, owner) = (Arc::clone(&self.settings), Arc::downgrade(self));
         let handshake_errors = self.handshake_errors.clone();
-        let on_report = move |ticket, reported| {
+        let on_report = move |ticket, result| {
             // Without an owner, no sink remains, and therefore no caller.
             if let Some(owner) = owner.upgrade() {
-                owner.report(ticket, reported);
+                owner.report(ticket, result);
             }
         };
         spawn_blocking(move || NativeProducer::open(&settings.config, handshake_errors, on_report))
     }
 
-    fn report(self: &Arc<Self>, ticket: Ticket, reported: Reported) {
+    fn report(self: &Arc<Self>, ticket: NativeTicket, result: NativeResult) {
         let Ticket {
             topic,
             slot,
@@ -108,7 +113,13 @@ impl SharedProducer {
         } = ticket;
         let report = self.change(|state| {
             drop(slot);
-            state.conclude(topic, &unreported.producer, admission, reported)
+            state.conclude(
+                topic,
+                &unreported.producer,
+                admission,
+                result,
+                Instant::now(),
+            )
         });
         let _ = caller.send(report);
     }
@@ -126,7 +137,7 @@ impl Drop for SharedProducer {
 /// Serves the topics that wait. A lookup that has begun continues after its callers have left,
 /// because their retries need its result.
 async fn run(owner: Weak<SharedProducer>, wake: Arc<Notify>) {
-    let mut queued = VecDeque::<Lookup>::new();
+    let mut queued = VecDeque::<Lookup<NativeProducer>>::new();
     let mut running = JoinSet::new();
 
     while let Some(producer) = owner.upgrade() {
@@ -141,7 +152,7 @@ async fn run(owner: Weak<SharedProducer>, wake: Arc<Notify>) {
                 if let Some(producer) = owner.upgrade() {
                     producer
                         .state()
-                        .finish_lookup(lookup, found, began.elapsed());
+                        .finish_lookup(lookup, found, began.elapsed(), Instant::now());
                 }
             });
         }

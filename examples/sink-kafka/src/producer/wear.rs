@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::topic_id::TopicId;
+use super::topic_key::TopicKey;
 
 /// A failed record can increment the producer's epoch, which wraps at 32,768. The brokers would then
 /// reject the records of every topic.
@@ -27,7 +27,7 @@ pub(super) struct Wear {
     failures: usize,
     known_topics: HashSet<Arc<str>>,
     /// The partitions that have stored nothing since a timeout.
-    timing_out: BTreeMap<(TopicId, i32), TimingOut>,
+    timing_out: BTreeMap<(TopicKey, i32), TimingOut>,
     has_stale_leader: bool,
 }
 
@@ -63,11 +63,11 @@ impl Wear {
     }
 
     /// Forgets the timeouts of a topic that has no leader, or that has left.
-    pub(super) fn forget_timeouts(&mut self, topic: TopicId) {
+    pub(super) fn forget_timeouts(&mut self, topic: TopicKey) {
         self.timing_out.retain(|(other, _), _| *other != topic);
     }
 
-    pub(super) fn record_success(&mut self, topic: TopicId, partition: i32) {
+    pub(super) fn record_success(&mut self, topic: TopicKey, partition: i32) {
         self.timing_out.remove(&(topic, partition));
     }
 
@@ -75,7 +75,7 @@ impl Wear {
         self.failures += 1;
     }
 
-    pub(super) fn record_timeout(&mut self, topic: TopicId, partition: i32, now: Instant) {
+    pub(super) fn record_timeout(&mut self, topic: TopicKey, partition: i32, now: Instant) {
         let state = self.timing_out.entry((topic, partition));
         if let TimingOut::Since(since) = state.or_insert(TimingOut::Since(now)) {
             self.has_stale_leader |= now - *since >= MAX_TIMEOUT_PERIOD;
@@ -87,7 +87,7 @@ impl Wear {
 mod tests {
     use super::*;
 
-    const TOPIC: TopicId = TopicId(1);
+    const TOPIC: TopicKey = TopicKey(1);
 
     #[test]
     fn a_producer_is_replaced_before_its_epoch_wraps() {
@@ -115,7 +115,7 @@ mod tests {
         let cases: [(Event, bool); 5] = [
             (|_| {}, true),
             (|wear| wear.record_success(TOPIC, 1), true),
-            (|wear| wear.forget_timeouts(TopicId(2)), true),
+            (|wear| wear.forget_timeouts(TopicKey(2)), true),
             (|wear| wear.record_success(TOPIC, 0), false),
             (|wear| wear.forget_timeouts(TOPIC), false),
         ];

@@ -49,7 +49,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(timeout: Duration, linger: Duration) -> Self {
+    pub(super) fn new(timeout: Duration, linger: Duration, now: Instant) -> Self {
         Self {
             timeout,
             linger,
@@ -59,7 +59,7 @@ impl Window {
             quick_turns: 0,
             fastest: timeout,
             patience: timeout,
-            active_at: Instant::now(),
+            active_at: now,
         }
     }
 
@@ -67,7 +67,7 @@ impl Window {
     pub(super) fn reset(&mut self) {
         *self = Self {
             next: self.next,
-            ..Self::new(self.timeout, self.linger)
+            ..Self::new(self.timeout, self.linger, self.active_at)
         };
     }
 
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_capacity_follows_the_brokers_and_the_latest_latency() {
-        let mut window = Window::new(TIMEOUT, Duration::ZERO);
+        let mut window = Window::new(TIMEOUT, Duration::ZERO, Instant::now());
         for (brokers, latency, turns) in [(1, 5, 625), (1, 100, 31), (1, 900, 16), (3, 100, 48)] {
             window.set_brokers(brokers);
             window.record_stored(ms(latency), Instant::now());
@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn lingering_counts_neither_as_load_nor_as_a_stall() {
         for (round_trip, latency, turns) in [(5, 505, 625), (100, 600, 31), (100, 150, 31)] {
-            let (mut window, now) = (Window::new(TIMEOUT, ms(500)), Instant::now());
+            let now = Instant::now();
+            let mut window = Window::new(TIMEOUT, ms(500), now);
             window.record_response(ms(round_trip), now);
             window.record_stored(ms(latency), now);
 
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_window_moves_only_when_all_records_of_its_oldest_turn_have_finished() {
-        let mut window = Window::new(TIMEOUT, Duration::ZERO);
+        let mut window = Window::new(TIMEOUT, Duration::ZERO, Instant::now());
         let turns = fill(&mut window, Instant::now());
         window.join(turns[0]);
 
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_stall_is_skipped_quickly_among_responses_and_ever_more_slowly_without_them() {
-        let (mut window, now) = (Window::new(TIMEOUT, Duration::ZERO), Instant::now());
+        let now = Instant::now();
+        let mut window = Window::new(TIMEOUT, Duration::ZERO, now);
         for (latency, patience) in [
             (None, 5_000),
             (Some(200), 400),

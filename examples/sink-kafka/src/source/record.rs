@@ -30,7 +30,7 @@ pub(super) struct StoredRecord {
     sent_at: Option<SystemTime>,
     /// The parsed redelivery header, which marks the record as a retry copy.
     pub(super) redelivery: Option<Redelivery>,
-    /// Whether the record is retried in place, after a delay that a batch run would not wait for.
+    /// Whether the record is retried in place, after a delay that `until_empty` would not wait for.
     pub(super) is_postponed: bool,
     /// An estimate of the record's memory, in bytes.
     pub(super) size: usize,

@@ -51,7 +51,7 @@ async fn no_receive_fails_for_a_lost_broker_or_for_an_outage_that_has_ended() {
 }
 
 #[tokio::test]
-async fn a_batch_run_does_not_see_an_unreachable_partition_as_empty() {
+async fn a_run_until_empty_does_not_see_an_unreachable_partition_as_empty() {
     let cluster = two_brokers();
     let subscription = open(&cluster, &[]).await;
     subscription.limit_wait(STEP_TIMEOUT);

@@ -93,7 +93,7 @@ async fn a_buffer_full_of_rejected_dead_letters_is_reported_until_they_are_store
 }
 
 #[tokio::test]
-async fn a_batch_run_does_not_end_while_a_long_retry_exists_only_in_memory() {
+async fn a_run_until_empty_does_not_end_while_a_long_retry_exists_only_in_memory() {
     let cluster = Cluster::start(1);
     cluster.mock.create_topic("dead", 1, 1).unwrap();
     put(&cluster, &[(&b"k"[..], &b"bad"[..]); 2], &[]);

@@ -163,7 +163,7 @@ async fn run(input: Input) -> (usize, bool) {
 }
 
 #[tokio::test]
-async fn a_batch_run_handles_the_whole_backlog_stays_healthy_and_ends() {
+async fn a_run_until_empty_handles_the_whole_backlog_stays_healthy_and_ends() {
     let rows = [
         (Input::SlowFetches, 200),
         (Input::ForeignCopiesAndSlowCommits, 200),

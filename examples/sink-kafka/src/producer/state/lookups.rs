@@ -9,48 +9,48 @@ use tokio::time::Instant;
 
 use super::State;
 use super::topic::Check;
-use crate::producer::native::{Found, NativeProducer};
-use crate::producer::topic_id::TopicId;
+use crate::producer::client::{Found, ProducerClient};
+use crate::producer::topic_key::TopicKey;
 use crate::producer::window::Turn;
 
 /// librdkafka makes a request of its own for a topic that it did not know.
 const REQUESTS_PER_LOOKUP: u64 = 2;
 
 /// A lookup that has its turn.
-pub(in crate::producer) struct Lookup {
-    pub(in crate::producer) client: Arc<NativeProducer>,
+pub(in crate::producer) struct Lookup<C> {
+    pub(in crate::producer) client: Arc<C>,
     pub(in crate::producer) name: Arc<str>,
-    topic: TopicId,
+    topic: TopicKey,
     turn: Turn,
     /// Orders the lookup's start among the records.
     number: u64,
     checks: Vec<Check>,
 }
 
-impl State {
+impl<C: ProducerClient> State<C> {
     /// Requests a lookup, and returns the number of the request.
-    pub(in crate::producer) fn request_lookup(&mut self, id: TopicId, check: Check) -> u64 {
-        let checks = &mut self.topic(id).checks;
+    pub(in crate::producer) fn request_lookup(&mut self, key: TopicKey, check: Check) -> u64 {
+        let checks = &mut self.topic(key).checks;
         if checks.len() == checks.capacity() {
             checks.retain(|check| !check.is_closed());
         }
         checks.push(check);
 
-        self.join_line(id);
+        self.join_line(key);
         self.next_number()
     }
 
     pub(super) fn begin_lookup(
         &mut self,
-        id: TopicId,
-        client: Arc<NativeProducer>,
+        key: TopicKey,
+        client: Arc<C>,
         now: Instant,
-    ) -> Lookup {
+    ) -> Lookup<C> {
         let (turn, number) = (
             self.window.begin(REQUESTS_PER_LOOKUP, now),
             self.next_number(),
         );
-        let topic = self.topic(id);
+        let topic = self.topic(key);
         topic.is_being_looked_up = true;
         // Otherwise repeated checks would keep the topic at the front of the line.
         if topic.waiting.is_empty() {
@@ -59,12 +59,12 @@ impl State {
 
         let (name, checks) = (Arc::clone(&topic.name), take(&mut topic.checks));
         self.wear.record_lookup(&name);
-        self.join_line(id);
+        self.join_line(key);
 
         Lookup {
             client,
             name,
-            topic: id,
+            topic: key,
             turn,
             number,
             checks,
@@ -73,14 +73,15 @@ impl State {
 
     pub(in crate::producer) fn finish_lookup(
         &mut self,
-        lookup: Lookup,
+        lookup: Lookup<C>,
         found: Result<Found, SinkError>,
         latency: Duration,
+        now: Instant,
     ) {
         self.window.finish(lookup.turn);
         let is_response = |error: &SinkError| error.class() == ErrorClass::Config;
         if found.as_ref().err().is_none_or(is_response) {
-            self.window.record_response(latency, Instant::now());
+            self.window.record_response(latency, now);
         }
 
         if self.is_current(&lookup.client) && self.topics.contains_key(&lookup.topic) {
@@ -92,17 +93,17 @@ impl State {
     }
 
     /// Applies the result of a lookup to its topic.
-    fn learn(&mut self, lookup: &Lookup, found: &Result<Found, SinkError>) {
-        let id = lookup.topic;
+    fn learn(&mut self, lookup: &Lookup<C>, found: &Result<Found, SinkError>) {
+        let key = lookup.topic;
         if !found.as_ref().is_ok_and(|found| found.has_leaders) {
-            self.wear.forget_timeouts(id);
+            self.wear.forget_timeouts(key);
         }
         if let Ok(found) = found {
             self.window.set_brokers(found.brokers);
             self.responded_after = self.last_number;
         }
 
-        let topic = self.topic(id);
+        let topic = self.topic(key);
         topic.is_being_looked_up = false;
         topic.found = found.as_ref().ok().copied();
         if let Err(error) = found {
@@ -113,6 +114,6 @@ impl State {
                 topic.fail_waiting(error);
             }
         }
-        self.join_line(id);
+        self.join_line(key);
     }
 }

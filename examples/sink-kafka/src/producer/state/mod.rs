@@ -3,6 +3,8 @@
 //! A record enters at once if its topic has been found and the [`Window`] has room. Otherwise it
 //! waits outside, where it can still fail as not stored, and its topic joins the line. When a topic
 //! reaches the front, the records of several partitions enter together.
+//!
+//! The state does no I/O and reads no clock, so that a simulation can drive it.
 
 mod entry;
 mod line;
@@ -16,50 +18,52 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::SinkError;
+use tokio::time::Instant;
 
 pub(super) use self::line::Next;
 pub(super) use self::lookups::Lookup;
 use self::topic::Topic;
 use super::backlog::Backlog;
-use super::native::{Leftovers, NativeProducer};
-use super::topic_id::TopicId;
+use super::client::{Leftovers, ProducerClient};
+use super::topic_key::TopicKey;
 use super::wear::Wear;
 use super::window::Window;
 use crate::client::HandshakeErrors;
 
-pub(super) struct State {
+pub(super) struct State<C> {
     timeout: Duration,
     handshake_errors: HandshakeErrors,
     /// Created on first use, and again after it has been replaced.
-    client: Option<Arc<NativeProducer>>,
+    client: Option<Arc<C>>,
     wear: Wear,
     window: Window,
-    topics: BTreeMap<TopicId, Topic>,
+    topics: BTreeMap<TopicKey, Topic<C>>,
     /// The topics that need a turn, by rank.
-    line: BTreeMap<u64, TopicId>,
+    line: BTreeMap<u64, TopicKey>,
     /// The topics that wait for their records in another producer.
-    held: BTreeSet<TopicId>,
+    held: BTreeSet<TopicKey>,
     /// The number of records in the current client and in replaced ones.
     unreported: usize,
-    /// The source of ids, ranks and the numbers of records, which thereby have one order.
+    /// The source of keys, ranks and the numbers of records, which thereby have one order.
     last_number: u64,
     /// The value of `last_number` when the brokers last responded.
     responded_after: u64,
     needs_task: bool,
 }
 
-impl State {
+impl<C: ProducerClient> State<C> {
     pub(super) fn new(
         timeout: Duration,
         linger: Duration,
         handshake_errors: HandshakeErrors,
+        now: Instant,
     ) -> Self {
         Self {
             timeout,
             handshake_errors,
             client: None,
             wear: Wear::default(),
-            window: Window::new(timeout, linger),
+            window: Window::new(timeout, linger, now),
             topics: BTreeMap::new(),
             line: BTreeMap::new(),
             held: BTreeSet::new(),
@@ -74,15 +78,15 @@ impl State {
         self.topics.len()
     }
 
-    pub(super) fn add_topic(&mut self, name: &str, leftovers: Arc<Leftovers>) -> TopicId {
-        let id = TopicId(self.next_number());
-        self.topics.insert(id, Topic::new(name, leftovers));
-        id
+    pub(super) fn add_topic(&mut self, name: &str, leftovers: Arc<Leftovers<C>>) -> TopicKey {
+        let key = TopicKey(self.next_number());
+        self.topics.insert(key, Topic::new(name, leftovers));
+        key
     }
 
-    pub(super) fn remove_topic(&mut self, id: TopicId) {
-        self.topics.remove(&id);
-        self.wear.forget_timeouts(id);
+    pub(super) fn remove_topic(&mut self, key: TopicKey) {
+        self.topics.remove(&key);
+        self.wear.forget_timeouts(key);
         self.needs_task |= !self.line.is_empty() && self.has_room();
         self.replace_worn_client();
     }
@@ -99,16 +103,16 @@ impl State {
     }
 
     /// Makes other producers wait for the topic's records that are in this one.
-    pub(super) fn set_aside(&mut self, id: TopicId) {
-        self.topic(id).set_aside();
+    pub(super) fn set_aside(&mut self, key: TopicKey) {
+        self.topic(key).set_aside();
     }
 
     /// Deals with the records of a sink that is dropped. They are purged if that affects nobody else.
-    pub(super) fn abandon(&mut self, id: TopicId, backlog: &Backlog) {
+    pub(super) fn abandon(&mut self, key: TopicKey, backlog: &Backlog) {
         match backlog.records() {
             0 => {}
             records if records == self.unreported && !self.is_shared() => self.purge(),
-            _ => self.set_aside(id),
+            _ => self.set_aside(key),
         }
     }
 
@@ -126,9 +130,9 @@ impl State {
         self.wear.reset();
         self.window.reset();
 
-        for id in Vec::from_iter(self.topics.keys().copied()) {
-            self.topic(id).leave_client();
-            self.join_line(id);
+        for key in Vec::from_iter(self.topics.keys().copied()) {
+            self.topic(key).leave_client();
+            self.join_line(key);
         }
     }
 
@@ -143,7 +147,7 @@ impl State {
         self.line.clear();
     }
 
-    pub(super) fn finish_opening(&mut self, opened: Result<NativeProducer, SinkError>) {
+    pub(super) fn finish_opening(&mut self, opened: Result<C, SinkError>) {
         match opened {
             Ok(client) => self.client = Some(Arc::new(client)),
             Err(error) => self.fail_all(&error),
@@ -155,8 +159,8 @@ impl State {
         self.last_number
     }
 
-    fn topic(&mut self, id: TopicId) -> &mut Topic {
-        let topic = self.topics.get_mut(&id);
+    fn topic(&mut self, key: TopicKey) -> &mut Topic<C> {
+        let topic = self.topics.get_mut(&key);
         topic.expect("a topic exists while a sink uses it")
     }
 
@@ -169,7 +173,7 @@ impl State {
         !self.is_shared() || self.window.has_room()
     }
 
-    fn is_current(&self, client: &Arc<NativeProducer>) -> bool {
+    fn is_current(&self, client: &Arc<C>) -> bool {
         let current = self.client.as_ref();
         current.is_some_and(|current| Arc::ptr_eq(current, client))
     }

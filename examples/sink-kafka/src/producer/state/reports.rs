@@ -7,49 +7,55 @@ use tokio::time::Instant;
 
 use super::State;
 use crate::errors;
-use crate::producer::native::{NativeProducer, Report, Reported};
-use crate::producer::topic_id::TopicId;
+use crate::producer::client::{NativeResult, ProducerClient, Report};
+use crate::producer::topic_key::TopicKey;
 use crate::producer::window::Admission;
 
-impl State {
+impl<C: ProducerClient> State<C> {
     /// Accounts for a record that `client` has reported, and returns the result for its caller.
     pub(in crate::producer) fn conclude(
         &mut self,
-        id: TopicId,
-        client: &Arc<NativeProducer>,
+        key: TopicKey,
+        client: &Arc<C>,
         admission: Option<Admission>,
-        reported: Reported,
+        result: NativeResult,
+        now: Instant,
     ) -> Report {
         self.unreported -= 1;
         if let Some(admission) = admission {
-            self.leave_turn(id, admission, &reported);
+            self.leave_turn(key, admission, &result, now);
         }
 
-        match reported {
-            Reported::Stored(delivery) => {
+        match result {
+            NativeResult::Stored(delivery) => {
                 self.handshake_errors.clear();
                 self.responded_after = self.last_number;
-                self.wear.record_success(id, delivery.partition);
+                self.wear.record_success(key, delivery.partition);
                 Ok(delivery)
             }
-            Reported::Unconfirmed => Err(errors::unconfirmed(self.name(id))),
-            Reported::Failed { code, partition } => {
-                let code = self.account_for_failure(id, client, code, partition);
-                Err(errors::failed(code, self.name(id), true))
+            NativeResult::Unconfirmed => Err(errors::unconfirmed(self.name(key))),
+            NativeResult::Failed { code, partition } => {
+                let code = self.account_for_failure(key, client, code, partition, now);
+                Err(errors::failed(code, self.name(key), true))
             }
         }
     }
 
     /// Returns the topic's name, or nothing if its last sink has gone.
-    fn name(&self, id: TopicId) -> &str {
-        self.topics.get(&id).map_or("", |topic| &topic.name)
+    fn name(&self, key: TopicKey) -> &str {
+        self.topics.get(&key).map_or("", |topic| &topic.name)
     }
 
-    fn leave_turn(&mut self, id: TopicId, admission: Admission, reported: &Reported) {
-        self.close_turn(id, admission);
+    fn leave_turn(
+        &mut self,
+        key: TopicKey,
+        admission: Admission,
+        result: &NativeResult,
+        now: Instant,
+    ) {
+        self.close_turn(key, admission);
         let was_waiting_until = self.window.stalls_at();
-        if let Reported::Stored(_) = reported {
-            let now = Instant::now();
+        if let NativeResult::Stored(_) = result {
             self.window.record_stored(now - admission.at, now);
         }
 
@@ -60,10 +66,11 @@ impl State {
     /// Draws the consequences of a failed record, and returns the code that explains the failure.
     fn account_for_failure(
         &mut self,
-        id: TopicId,
-        client: &Arc<NativeProducer>,
+        key: TopicKey,
+        client: &Arc<C>,
         code: Code,
         partition: i32,
+        now: Instant,
     ) -> Code {
         if let Some(fatal) = client.fatal() {
             match self.is_current(client) {
@@ -81,11 +88,11 @@ impl State {
         self.wear.record_failure();
         // librdkafka reports a missing topic as a timeout.
         if (code == Code::MessageTimedOut || errors::is_config(code))
-            && let Some(topic) = self.topics.get_mut(&id)
+            && let Some(topic) = self.topics.get_mut(&key)
         {
             topic.found = None;
             if code == Code::MessageTimedOut {
-                self.wear.record_timeout(id, partition, Instant::now());
+                self.wear.record_timeout(key, partition, now);
             }
         }
         self.replace_worn_client();

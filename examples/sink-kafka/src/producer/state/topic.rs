@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::producer::backlog::Slot;
-use crate::producer::native::{Found, Leftovers, NativeProducer, Report, Unreported};
+use crate::producer::client::{Found, Leftovers, ProducerClient, Report, Unreported};
 use crate::producer::record::Record;
 use crate::producer::window::Turn;
 
@@ -34,7 +34,7 @@ pub(super) enum Need {
     Entry,
 }
 
-pub(super) struct Topic {
+pub(super) struct Topic<C> {
     pub(super) name: Arc<str>,
     /// `None` if the next record needs a lookup.
     pub(super) found: Option<Found>,
@@ -47,12 +47,12 @@ pub(super) struct Topic {
     pub(super) rank: Option<u64>,
     /// The turn of each partition that further records can join, until its first report.
     pub(super) turns: BTreeMap<u32, Turn>,
-    leftovers: Arc<Leftovers>,
-    unreported: Weak<Unreported>,
+    leftovers: Arc<Leftovers<C>>,
+    unreported: Weak<Unreported<C>>,
 }
 
-impl Topic {
-    pub(super) fn new(name: &str, leftovers: Arc<Leftovers>) -> Self {
+impl<C: ProducerClient> Topic<C> {
+    pub(super) fn new(name: &str, leftovers: Arc<Leftovers<C>>) -> Self {
         Self {
             name: name.into(),
             found: None,
@@ -82,12 +82,12 @@ impl Topic {
     }
 
     /// Whether the topic must wait for its records in another producer.
-    pub(super) fn is_held_back(&self, client: &Arc<NativeProducer>) -> bool {
+    pub(super) fn is_held_back(&self, client: &Arc<C>) -> bool {
         self.leftovers.could_be_overtaken_by(client)
     }
 
     /// Returns the reference that a record holds while it is in `client`.
-    pub(super) fn unreported(&mut self, client: &Arc<NativeProducer>) -> Arc<Unreported> {
+    pub(super) fn unreported(&mut self, client: &Arc<C>) -> Arc<Unreported<C>> {
         self.unreported.upgrade().unwrap_or_else(|| {
             let unreported = Arc::new(Unreported {
                 producer: Arc::clone(client),

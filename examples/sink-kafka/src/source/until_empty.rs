@@ -26,7 +26,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 type Unfinished = BTreeMap<i32, Option<i64>>;
 
 /// The backlog that one receive waits for.
-struct Backlog {
+struct Remaining {
     /// Where each partition ended when the receive first asked.
     ends: BTreeMap<i32, i64>,
     next_leader_check: Instant,
@@ -34,7 +34,7 @@ struct Backlog {
     moved_at: Instant,
 }
 
-impl Backlog {
+impl Remaining {
     fn new(now: Instant) -> Self {
         Self {
             ends: BTreeMap::new(),
@@ -78,7 +78,7 @@ impl Shared {
         self: &Arc<Self>,
         max: usize,
     ) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
-        let mut backlog = Backlog::new(Instant::now());
+        let mut remaining = Remaining::new(Instant::now());
         loop {
             self.check_withheld()?;
             // The run cannot end yet, and the backlog may have to wait for these deliveries.
@@ -86,12 +86,12 @@ impl Shared {
                 return Ok(Vec::new());
             }
 
-            self.check_leaders(&mut backlog).await?;
-            let unfinished = self.unfinished(&backlog)?;
+            self.check_leaders(&mut remaining).await?;
+            let unfinished = self.unfinished(&remaining)?;
             if unfinished.is_empty() && self.context.offsets().has_joined {
                 return Ok(Vec::new());
             }
-            backlog.advance(unfinished, Instant::now())?;
+            remaining.advance(unfinished, Instant::now())?;
 
             let deliveries = self.receive(max, CHECK_INTERVAL).await?;
             if !deliveries.is_empty() {
@@ -120,8 +120,8 @@ impl Shared {
 
     /// Checks that the leader of every assigned partition responds, if that check is due. A steady
     /// consumer omits it, because its backoff would delay the other partitions.
-    async fn check_leaders(&self, backlog: &mut Backlog) -> Result<(), SourceError> {
-        if Instant::now() < backlog.next_leader_check {
+    async fn check_leaders(&self, remaining: &mut Remaining) -> Result<(), SourceError> {
+        if Instant::now() < remaining.next_leader_check {
             return Ok(());
         }
 
@@ -134,9 +134,9 @@ impl Shared {
         })?;
 
         for (partition, end) in ends {
-            backlog.ends.entry(partition).or_insert(end);
+            remaining.ends.entry(partition).or_insert(end);
         }
-        backlog.next_leader_check = Instant::now() + LEADER_INTERVAL;
+        remaining.next_leader_check = Instant::now() + LEADER_INTERVAL;
         Ok(())
     }
 
@@ -144,7 +144,7 @@ impl Shared {
     ///
     /// Positions alone cannot show that: a partition that retention has emptied has none. Nor can
     /// end events, which never come while another group keeps appending its copies.
-    fn unfinished(&self, backlog: &Backlog) -> Result<Unfinished, SourceError> {
+    fn unfinished(&self, remaining: &Remaining) -> Result<Unfinished, SourceError> {
         let member = self.member()?;
         let positions = member.positions().map_err(|error| member.failed(&error))?;
         let (offsets, topic_ids) = (self.context.offsets(), self.context.topic_ids());
@@ -153,7 +153,7 @@ impl Shared {
         for &partition in offsets.buffer.assigned() {
             let buffered = offsets.buffer.first_ready(partition);
             let next = buffered.or(positions.get(&partition).copied());
-            let end = backlog.ends.get(&partition);
+            let end = remaining.ends.get(&partition);
             let is_at_end = buffered.is_none() && offsets.at_end.contains(&partition);
             let is_past_end = next.zip(end).is_some_and(|(next, end)| next >= *end);
 
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_backlog_is_awaited_only_while_it_moves() {
         let start = Instant::now();
-        let mut backlog = Backlog::new(start);
+        let mut remaining = Remaining::new(start);
 
         for (seconds, next, is_awaited) in [
             (0, None, true),
@@ -183,7 +183,7 @@ mod tests {
             (119, Some(7), false),
         ] {
             let now = start + Duration::from_secs(seconds);
-            let result = backlog.advance(Unfinished::from([(0, next)]), now);
+            let result = remaining.advance(Unfinished::from([(0, next)]), now);
             assert_eq!(result.is_ok(), is_awaited, "after {seconds} s");
         }
     }

@@ -1,9 +1,6 @@
 //! One idempotent librdkafka producer.
 
-mod leftovers;
-
-use std::num::NonZeroU32;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use dispatch_api::SinkError;
@@ -13,57 +10,16 @@ use rdkafka::producer::{
     BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig, ThreadedProducer,
 };
 use rdkafka::{ClientConfig, ClientContext, Message as _};
-use tokio::sync::oneshot;
 
-pub(super) use self::leftovers::{Leftovers, Unreported};
-use super::backlog::Slot;
+use super::client::{Found, NativeResult, ProducerClient, Rejected, Ticket};
 use super::record::Record;
-use super::topic_id::TopicId;
-use super::window::Admission;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
 
 /// The offset with which a broker responds to a batch that it already has.
 const DUPLICATE_OFFSET: i64 = -1;
 
-/// The result of a record, as its caller receives it.
-pub(super) type Report = Result<Delivery, SinkError>;
-
-/// Accompanies a record through the producer, which therefore stays open until it has reported
-/// all its records.
-pub(super) struct Ticket {
-    pub(super) topic: TopicId,
-    pub(super) slot: Slot,
-    pub(super) caller: oneshot::Sender<Report>,
-    pub(super) unreported: Arc<Unreported>,
-    /// `None` if the producer was not shared when the record entered.
-    pub(super) admission: Option<Admission>,
-}
-
-/// A record that the producer did not accept. Nothing was sent.
-pub(super) struct Rejected {
-    pub(super) code: Code,
-    pub(super) ticket: Box<Ticket>,
-}
-
-/// The result of a record, as librdkafka reports it.
-pub(super) enum Reported {
-    Stored(Delivery),
-    /// librdkafka reports success, but no broker has. See [`is_confirmed`].
-    Unconfirmed,
-    Failed {
-        code: Code,
-        partition: i32,
-    },
-}
-
-/// What a lookup has learned.
-#[derive(Clone, Copy)]
-pub(super) struct Found {
-    pub(super) partitions: NonZeroU32,
-    pub(super) has_leaders: bool,
-    pub(super) brokers: usize,
-}
+pub(super) type NativeTicket = Ticket<NativeProducer>;
 
 pub(super) struct NativeProducer {
     client: Client<ThreadedProducer<Context>>,
@@ -77,7 +33,7 @@ impl NativeProducer {
     pub(super) fn open(
         config: &ClientConfig,
         handshake_errors: HandshakeErrors,
-        on_report: impl Fn(Ticket, Reported) + Send + Sync + 'static,
+        on_report: impl Fn(NativeTicket, NativeResult) + Send + Sync + 'static,
     ) -> Result<Self, SinkError> {
         let client = config.create_with_context(Context {
             on_report: Box::new(on_report),
@@ -105,25 +61,18 @@ impl NativeProducer {
             .get_or_init(|| client.fetch_cluster_id(Duration::ZERO));
 
         let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
-        let count = u32::try_from(partitions.clone().count()).ok();
-        Ok(Found {
-            partitions: count.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN),
-            has_leaders: partitions.map(|it| it.leader()).min() >= Some(0),
-            brokers: metadata.brokers().len(),
-        })
+        let leaders = Vec::from_iter(partitions.map(|it| it.leader()));
+        Ok(Found::new(&leaders, metadata.brokers().len()))
     }
+}
 
-    pub(super) fn cluster_id(&self) -> Option<&str> {
-        self.cluster_id.get()?.as_deref()
-    }
-
-    /// Queues one record in the client, which sends it in the background.
-    pub(super) fn send(
+impl ProducerClient for NativeProducer {
+    fn send(
         &self,
         topic: &str,
         record: &Record,
-        ticket: Ticket,
-    ) -> Result<(), Rejected> {
+        ticket: NativeTicket,
+    ) -> Result<(), Rejected<Self>> {
         let sent = self.client.send(BaseRecord {
             topic,
             partition: record.partition,
@@ -139,26 +88,27 @@ impl NativeProducer {
         })
     }
 
-    /// Returns the fatal error, if any. A producer sends nothing after a fatal error.
-    pub(super) fn fatal(&self) -> Option<Code> {
+    fn fatal(&self) -> Option<Code> {
         self.client.client().fatal_error().map(|(code, _)| code)
     }
 
-    /// Cuts `linger.ms` short, without waiting for the records.
-    pub(super) fn hurry(&self) {
+    fn hurry(&self) {
         let _ = self.client.flush(Duration::ZERO);
     }
 
-    /// Fails the queued and in-flight records of all topics.
-    pub(super) fn purge(&self) {
+    fn purge(&self) {
         let everything = PurgeConfig::default().queue().inflight();
         self.client.purge(everything.non_blocking());
+    }
+
+    fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.get()?.as_deref()
     }
 }
 
 /// Receives the callbacks of librdkafka, on the producer's own thread.
 struct Context {
-    on_report: Box<dyn Fn(Ticket, Reported) + Send + Sync>,
+    on_report: Box<dyn Fn(NativeTicket, NativeResult) + Send + Sync>,
     handshake_errors: HandshakeErrors,
 }
 
@@ -169,22 +119,22 @@ impl ClientContext for Context {
 }
 
 impl ProducerContext for Context {
-    type DeliveryOpaque = Box<Ticket>;
+    type DeliveryOpaque = Box<NativeTicket>;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, ticket: Box<Ticket>) {
-        let reported = match result {
-            Ok(message) if !is_confirmed(message.offset()) => Reported::Unconfirmed,
-            Ok(message) => Reported::Stored(Delivery {
+    fn delivery(&self, result: &DeliveryResult<'_>, ticket: Box<NativeTicket>) {
+        let result = match result {
+            Ok(message) if !is_confirmed(message.offset()) => NativeResult::Unconfirmed,
+            Ok(message) => NativeResult::Stored(Delivery {
                 partition: message.partition(),
                 offset: message.offset(),
                 timestamp: message.timestamp(),
             }),
-            Err((error, message)) => Reported::Failed {
+            Err((error, message)) => NativeResult::Failed {
                 code: error.rdkafka_error_code().unwrap_or(Code::Fail),
                 partition: message.partition(),
             },
         };
-        (self.on_report)(*ticket, reported);
+        (self.on_report)(*ticket, result);
     }
 }
 
