@@ -6,8 +6,8 @@ use dispatch_api::{ErrorClass, Outcome, SinkError};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 /// librdkafka retries `NotEnoughReplicas` until the record expires, so that too ends as a timeout.
-const TIMED_OUT: &str = "the request timed out: check the brokers, the network, and that enough \
-                         replicas are in sync for min.insync.replicas";
+const TIMED_OUT: &str = "the request timed out: check the brokers and their advertised.listeners, \
+                         the network, and that enough replicas are in sync for min.insync.replicas";
 
 /// Returns the error class, the error code and the advice for a librdkafka error.
 fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
@@ -96,7 +96,8 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
         Code::BrokerTransportFailure
         | Code::AllBrokersDown
         | Code::NetworkException
-        | Code::BrokerDestroy => (Transient, "ConnectionLost", "a broker's connection failed"),
+        | Code::BrokerDestroy
+        | Code::DestroyBroker => (Transient, "ConnectionLost", "a broker's connection failed"),
         Code::Fatal
         | Code::OutOfOrderSequenceNumber
         | Code::InvalidProducerEpoch
@@ -167,7 +168,8 @@ pub(crate) fn is_config(code: Code) -> bool {
 
 /// Returns the error for unreachable brokers. Nothing was sent.
 pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
-    let text = "no broker is reachable: check `brokers`, the network and security.protocol";
+    let text = "no broker is reachable: check `brokers`, their advertised.listeners, the network \
+                and security.protocol";
     let error = SinkError::transient(Outcome::NotStored, "ConnectFailed", text);
     match source {
         Some(source) => error.with_source(source),

@@ -176,6 +176,10 @@ mod tests {
                 "partition count changed from 6 to 0",
                 Some(Logged::PartitionCount(0)),
             ),
+            (
+                "(id a) partition count changed from 0 to 6",
+                Some(Logged::PartitionCount(6)),
+            ),
             ("with 12 partitions", None),
         ] {
             let message = format!("[thrd:main]: Topic hooks {message}");
