@@ -36,7 +36,8 @@
 //!
 //! A sink that is dropped discards its unsent records if it has a producer to itself. Otherwise they
 //! can be stored until they time out. The host's other sinks for that topic wait for them, so that
-//! a swap does not reorder records.
+//! a swap does not reorder records. During a drain, they also wait for the records whose deliveries
+//! have timed out. They never wait for a sink that stays in use, so drain a sink that you replace.
 //!
 //! ### Sink errors
 //!
@@ -56,10 +57,11 @@
 //! | `QueueFull` | retry after | Raise `queue.buffering.max.messages` (default 4096) or `queue.buffering.max.kbytes` (default 131072). If the error says that the producer is busy, raise `timeout_ms`. |
 //! | `Throttled` | retry after | Raise the client's quota. |
 //! | `NotEnoughReplicas` | transient | Restore the missing replicas. The outcome is unknown if the leader has the record. |
-//! | `Timeout` | transient | Check the brokers, the network, and that the topic has `min.insync.replicas` replicas in sync. The outcome is unknown. |
-//! | `ConnectionLost`, `BrokerError` | transient | Check the brokers and the network. The outcome is unknown. |
+//! | `Timeout` | transient | Check the brokers and their `advertised.listeners`, the network, and that the topic has `min.insync.replicas` replicas in sync. The outcome is unknown. |
+//! | `ConnectionLost` | transient | Check the brokers and the network. The outcome is unknown. |
+//! | `BrokerError` | transient | Send the record again. A few sends can fail in this way while a topic is new or a leader changes. The outcome is unknown. |
 //! | `ProducerReplaced` | transient | The next delivery uses a new producer. The outcome is unknown if the record had been sent. |
-//! | `ConnectFailed` | transient | Check `brokers`, the network, `security.protocol` and the certificates. |
+//! | `ConnectFailed` | transient | Check `brokers`, their `advertised.listeners`, the network, `security.protocol` and the certificates. |
 //! | `DeadlinePassed` | transient | The deadline passed before the record was sent. |
 //! | `SinkClosed` | transient | The sink has been drained. Deliver to its replacement. |
 //!
@@ -203,6 +205,11 @@
 //!
 //! - A record can still be sent shortly after its delivery has timed out. If a failover outlasts
 //!   `timeout_ms`, retries can duplicate records, and store them behind later ones of their key.
+//! - If a broker rejects a batch and accepts the next, as it can while a topic is new or a leader
+//!   changes, the records of the first fail with `BrokerError`. Their retries can be duplicates, and
+//!   follow later records of their key that were in flight at the same time.
+//! - If a response is lost, and the user's access is revoked before the client sends the record
+//!   again, a stored record is reported as not stored. Its retry is then a duplicate.
 //! - A consumer's health does not show that a single partition is unreachable, so alert on the
 //!   group's lag.
 //! - If a batch exceeds the topic's `max.message.bytes`, the sink logs a warning and resends the
@@ -218,8 +225,9 @@
 //!   the other topics that [share it](#shared-producers), with a transient error.
 //! - Tenants with their own credentials share no producer.
 //! - After a topic is deleted and created again, its sends can time out for about a minute.
-//! - If one partition keeps timing out for a minute, the topic's other partitions pause once, for up
-//!   to `timeout_ms`.
+//!   Rarely, if they had already been timing out before, that takes up to a quarter of an hour.
+//! - If one partition keeps timing out for a minute, the topic's other partitions pause for up to
+//!   `timeout_ms`. While that fault lasts, the pause recurs a few times an hour.
 
 mod client;
 mod client_config;

@@ -6,9 +6,26 @@
 //! | `shared` | One of them: its lock, and the task that opens it and looks its topics up |
 //! | `state` | Decides when a topic is looked up, and when its records enter the producer |
 //! | `window` | Limits the work that has entered, so that it ends within the timeout |
+//! | `client` | What the state needs from a client, and which records a topic has in it |
 //! | `native` | The librdkafka client, which is replaced when `wear` says so |
 //! | `backlog` | Applies the queue's limits to each sink |
-//! | `native::leftovers` | Keeps a topic's records in order when they change producers |
+//!
+//! A record first *waits* in the state, and then *enters* the client, which *reports* its result.
+//!
+//! # Invariants
+//!
+//! The test module `simulation` checks these in seeded runs.
+//!
+//! 1. **Each record has one result.** It is `Ok` only if a broker has confirmed the record.
+//! 2. **A record that fails as `NotStored` never entered a client**, or a broker has rejected it. A
+//!    record whose caller leaves while it waits never enters.
+//! 3. **A topic keeps its order across clients.** The records of a partition are stored in the order
+//!    of their submission to a producer, even if its client is replaced. No other sink overtakes the
+//!    expired records of a sink that drains, or the records that a drain or a drop leaves.
+//! 4. **No topic starves.** Under overload, each topic still has records confirmed. A topic that is
+//!    deleted and created again recovers.
+//! 5. **One sink's failures stop no other sink.** Without overload, a send to a healthy partition
+//!    succeeds. The exceptions are the wait that rule 3 requires, and a fatal error of the client.
 
 mod backlog;
 mod client;
@@ -18,6 +35,8 @@ mod record;
 mod set;
 mod settings;
 mod shared;
+#[cfg(test)]
+mod simulation;
 mod state;
 mod topic_key;
 mod wear;
@@ -135,10 +154,11 @@ impl TopicProducer {
     /// Sends the sink's records and waits for them until the deadline. Each record that remains
     /// unsent reports its own error through its delivery.
     pub(crate) async fn flush(&self, deadline: Instant) {
-        let Some(membership) = self.membership.get() else {
+        let Some(membership) = self.membership.get().filter(|_| self.backlog.records() > 0) else {
             return;
         };
-        let _flushing = SetAsideOnDrop {
+        membership.producer.state().begin_drain(membership.topic);
+        let _draining = EndDrainOnDrop {
             membership,
             backlog: &self.backlog,
         };
@@ -184,18 +204,16 @@ impl Drop for WithdrawOnDrop<'_> {
     }
 }
 
-/// Makes the sink's successors wait for the records that a flush leaves, even if it is cancelled.
-struct SetAsideOnDrop<'a> {
+/// Ends the drain of a flush, even if that is cancelled.
+struct EndDrainOnDrop<'a> {
     membership: &'a Membership,
     backlog: &'a Backlog,
 }
 
-impl Drop for SetAsideOnDrop<'_> {
+impl Drop for EndDrainOnDrop<'_> {
     fn drop(&mut self) {
         let Membership { producer, topic } = self.membership;
-        if self.backlog.records() > 0 {
-            producer.state().set_aside(*topic);
-        }
+        producer.state().end_drain(*topic, self.backlog);
     }
 }
 

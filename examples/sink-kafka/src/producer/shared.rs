@@ -113,13 +113,7 @@ impl SharedProducer {
         } = ticket;
         let report = self.change(|state| {
             drop(slot);
-            state.conclude(
-                topic,
-                &unreported.producer,
-                admission,
-                result,
-                Instant::now(),
-            )
+            state.conclude(topic, &unreported.client, admission, result, Instant::now())
         });
         let _ = caller.send(report);
     }

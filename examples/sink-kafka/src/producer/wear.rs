@@ -22,6 +22,10 @@ const SPARE_TOPICS: usize = 64;
 /// while the brokers report a leader.
 const MAX_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
+/// The same period for a partition that a new producer has not helped. The cause is then probably
+/// another, and each replacement delays the topic's healthy partitions.
+const REPEATED_TIMEOUT_PERIOD: Duration = Duration::from_secs(15 * 60);
+
 #[derive(Default)]
 pub(super) struct Wear {
     failures: usize,
@@ -31,11 +35,10 @@ pub(super) struct Wear {
     has_stale_leader: bool,
 }
 
-enum TimingOut {
-    Since(Instant),
-    /// A new producer has not helped, so the cause is another. Each further replacement would only
-    /// delay the healthy partitions.
-    DespiteReplacement,
+struct TimingOut {
+    latest: Instant,
+    /// A timeout from this time on causes a replacement.
+    limit: Instant,
 }
 
 impl Wear {
@@ -50,7 +53,7 @@ impl Wear {
     pub(super) fn reset(&mut self) {
         let mut timing_out = take(&mut self.timing_out);
         for state in timing_out.values_mut() {
-            *state = TimingOut::DespiteReplacement;
+            state.limit = state.latest + REPEATED_TIMEOUT_PERIOD;
         }
         *self = Self {
             timing_out,
@@ -62,7 +65,7 @@ impl Wear {
         self.known_topics.insert(Arc::clone(name));
     }
 
-    /// Forgets the timeouts of a topic that has no leader, or that has left.
+    /// Forgets the timeouts of a topic whose leaders have changed, or that has left.
     pub(super) fn forget_timeouts(&mut self, topic: TopicKey) {
         self.timing_out.retain(|(other, _), _| *other != topic);
     }
@@ -77,9 +80,12 @@ impl Wear {
 
     pub(super) fn record_timeout(&mut self, topic: TopicKey, partition: i32, now: Instant) {
         let state = self.timing_out.entry((topic, partition));
-        if let TimingOut::Since(since) = state.or_insert(TimingOut::Since(now)) {
-            self.has_stale_leader |= now - *since >= MAX_TIMEOUT_PERIOD;
-        }
+        let state = state.or_insert(TimingOut {
+            latest: now,
+            limit: now + MAX_TIMEOUT_PERIOD,
+        });
+        state.latest = now;
+        self.has_stale_leader |= now >= state.limit;
     }
 }
 
@@ -132,15 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_stays_broken_causes_only_one_replacement_until_it_has_worked() {
+    fn a_partition_that_stays_broken_causes_few_replacements_until_it_has_worked() {
         let (mut wear, start) = (Wear::default(), Instant::now());
-        let replacements = (0..20).filter(|minute| {
+        let replacements = (0..45).filter(|minute| {
             if *minute == 10 {
                 wear.record_success(TOPIC, 0);
             }
             wear.record_timeout(TOPIC, 0, start + MAX_TIMEOUT_PERIOD * *minute);
             wear.is_worn(1).then(|| wear.reset()).is_some()
         });
-        assert_eq!(Vec::from_iter(replacements), [1, 11]);
+        assert_eq!(Vec::from_iter(replacements), [1, 11, 26, 41]);
     }
 }

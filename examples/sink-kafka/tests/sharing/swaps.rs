@@ -46,7 +46,44 @@ async fn an_abandoned_record_is_never_stored_behind_those_of_the_next_sink() {
 }
 
 #[tokio::test]
-async fn a_record_whose_delivery_has_timed_out_is_not_overtaken_through_another_sink() {
+async fn another_sink_waits_only_for_the_expired_records_of_a_sink_that_drains() {
+    for (has_expired, drains, is_awaited) in [
+        (true, true, true),
+        (true, false, false),
+        (false, true, false),
+    ] {
+        let host = Host::start(json!({"timeout_ms": 300_000})).await;
+        host.mock.create_topic("hooks", 2, 1).unwrap();
+        let old = host.sink_with("hooks", &json!({"properties": {"linger.ms": 0}}));
+        let new = host.sink("hooks");
+        // The two keys select different partitions.
+        let stalled = DeliveryContext::direct().with_ordering_key("d");
+        let healthy = DeliveryContext::direct().with_ordering_key("a");
+        host.mock.partition_leader("hooks", 0, None).unwrap();
+        tokio::try_join!(check(&old), check(&new)).unwrap();
+
+        let (hook, case) = (
+            envelope(),
+            format!("expired: {has_expired}, drains: {drains}"),
+        );
+        let stalled = stalled.with_deadline(after(if has_expired { 500 } else { 300_000 }));
+        let mut first = old.deliver(&hook, &stalled);
+        assert!((&mut first).now_or_never().is_none());
+        if has_expired {
+            assert_eq!((&mut first).await.unwrap_err().outcome(), Outcome::Unknown);
+        }
+        let mut drain = old.drain(after(300_000));
+        assert!(!drains || (&mut drain).now_or_never().is_none());
+
+        let healthy = healthy.with_deadline(after(if is_awaited { 500 } else { 30_000 }));
+        let error = new.deliver(&hook, &healthy).await.err();
+        let expected = is_awaited.then_some(Outcome::NotStored);
+        assert_eq!(error.map(|it| it.outcome()), expected, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_record_whose_delivery_has_timed_out_is_not_overtaken_through_the_next_sink() {
     let host = Host::start(json!({"timeout_ms": 60_000})).await;
     host.mock.create_topic("hooks", 1, 1).unwrap();
     let old = host.sink_with("hooks", &json!({"properties": {"linger.ms": 1_500}}));
@@ -58,7 +95,8 @@ async fn a_record_whose_delivery_has_timed_out_is_not_overtaken_through_another_
 
     // On a busy machine, the deadline can pass before the record has entered the producer.
     let is_not_stored = result.is_err_and(|error| error.outcome() == Outcome::NotStored);
-    assert_eq!(store(&new).await, usize::from(!is_not_stored));
+    let (_, offset) = tokio::join!(biased; old.drain(after(60_000)), store(&new));
+    assert_eq!(offset, usize::from(!is_not_stored));
 }
 
 #[tokio::test]

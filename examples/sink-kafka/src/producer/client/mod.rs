@@ -10,7 +10,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::future_producer::Delivery;
 use tokio::sync::oneshot;
 
-pub(super) use self::leftovers::{Leftovers, Unreported};
+pub(super) use self::leftovers::{Groups, Leftovers, Unreported};
 use super::backlog::Slot;
 use super::record::Record;
 use super::topic_key::TopicKey;
@@ -74,7 +74,8 @@ pub(super) enum NativeResult {
 #[derive(Clone, Copy)]
 pub(super) struct Found {
     pub(super) partitions: NonZeroU32,
-    pub(super) has_leaders: bool,
+    /// A checksum of the leaders, or `None` if a partition has none.
+    pub(super) leaders: Option<u32>,
     pub(super) brokers: usize,
 }
 
@@ -82,9 +83,14 @@ impl Found {
     /// Takes the leader of each partition, which is negative if it has none.
     pub(super) fn new(leaders: &[i32], brokers: usize) -> Self {
         let count = u32::try_from(leaders.len()).ok();
+        let mut checksum = crc32fast::Hasher::new();
+        for leader in leaders {
+            checksum.update(&leader.to_le_bytes());
+        }
+
         Self {
             partitions: count.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN),
-            has_leaders: leaders.iter().min() >= Some(&0),
+            leaders: (leaders.iter().min() >= Some(&0)).then(|| checksum.finalize()),
             brokers,
         }
     }

@@ -57,8 +57,7 @@ impl<C: ProducerClient> State<C> {
     /// Ends a record's wait at its deadline. If it has not entered, its caller gets an error.
     pub(in crate::producer) fn expire(&mut self, key: TopicKey, number: Option<u64>, now: Instant) {
         let Some(number) = number.filter(|it| self.topic(key).waiting.contains_key(it)) else {
-            // The record can still be stored, and its retry may use another sink.
-            self.topic(key).set_aside();
+            self.leave_expired(key);
             self.topic(key).found = None;
             return self.join_line(key);
         };
@@ -118,7 +117,7 @@ impl<C: ProducerClient> State<C> {
             topic: key,
             slot,
             caller,
-            unreported: topic.unreported(client),
+            unreported: topic.groups.join(client),
             admission,
         };
 

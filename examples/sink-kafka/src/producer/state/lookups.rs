@@ -1,6 +1,6 @@
 //! Begins the lookups of topics, and applies their results.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,9 +95,12 @@ impl<C: ProducerClient> State<C> {
     /// Applies the result of a lookup to its topic.
     fn learn(&mut self, lookup: &Lookup<C>, found: &Result<Found, SinkError>) {
         let key = lookup.topic;
-        if !found.as_ref().is_ok_and(|found| found.has_leaders) {
+        let leaders = found.as_ref().ok().and_then(|found| found.leaders);
+        // Timeouts under other leaders, or under none, do not show that the client ignores these.
+        if replace(&mut self.topic(key).leaders, leaders) != leaders || leaders.is_none() {
             self.wear.forget_timeouts(key);
         }
+
         if let Ok(found) = found {
             self.window.set_brokers(found.brokers);
             self.responded_after = self.last_number;

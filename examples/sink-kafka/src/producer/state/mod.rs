@@ -6,6 +6,7 @@
 //!
 //! The state does no I/O and reads no clock, so that a simulation can drive it.
 
+mod drain;
 mod entry;
 mod line;
 mod lookups;
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 pub(super) use self::line::Next;
 pub(super) use self::lookups::Lookup;
 use self::topic::Topic;
-use super::backlog::Backlog;
 use super::client::{Leftovers, ProducerClient};
 use super::topic_key::TopicKey;
 use super::wear::Wear;
@@ -99,20 +99,6 @@ impl<C: ProducerClient> State<C> {
     pub(super) fn hurry(&self) {
         if let Some(client) = &self.client {
             client.hurry();
-        }
-    }
-
-    /// Makes other producers wait for the topic's records that are in this one.
-    pub(super) fn set_aside(&mut self, key: TopicKey) {
-        self.topic(key).set_aside();
-    }
-
-    /// Deals with the records of a sink that is dropped. They are purged if that affects nobody else.
-    pub(super) fn abandon(&mut self, key: TopicKey, backlog: &Backlog) {
-        match backlog.records() {
-            0 => {}
-            records if records == self.unreported && !self.is_shared() => self.purge(),
-            _ => self.set_aside(key),
         }
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use dispatch_api::SinkError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::producer::backlog::Slot;
-use crate::producer::client::{Found, Leftovers, ProducerClient, Report, Unreported};
+use crate::producer::client::{Found, Groups, Leftovers, ProducerClient, Report};
 use crate::producer::record::Record;
 use crate::producer::window::Turn;
 
@@ -38,6 +38,8 @@ pub(super) struct Topic<C> {
     pub(super) name: Arc<str>,
     /// `None` if the next record needs a lookup.
     pub(super) found: Option<Found>,
+    /// [`Found::leaders`] of the last lookup.
+    pub(super) leaders: Option<u32>,
     pub(super) is_being_looked_up: bool,
     /// The records by number, which is the order of their arrival.
     pub(super) waiting: BTreeMap<u64, Waiting>,
@@ -47,8 +49,9 @@ pub(super) struct Topic<C> {
     pub(super) rank: Option<u64>,
     /// The turn of each partition that further records can join, until its first report.
     pub(super) turns: BTreeMap<u32, Turn>,
-    leftovers: Arc<Leftovers<C>>,
-    unreported: Weak<Unreported<C>>,
+    pub(super) groups: Groups<C>,
+    /// The number of its sinks that are draining.
+    pub(super) drains: usize,
 }
 
 impl<C: ProducerClient> Topic<C> {
@@ -56,13 +59,14 @@ impl<C: ProducerClient> Topic<C> {
         Self {
             name: name.into(),
             found: None,
+            leaders: None,
             is_being_looked_up: false,
             waiting: BTreeMap::new(),
             checks: Vec::new(),
             rank: None,
             turns: BTreeMap::new(),
-            leftovers,
-            unreported: Weak::new(),
+            groups: Groups::new(leftovers),
+            drains: 0,
         }
     }
 
@@ -81,31 +85,20 @@ impl<C: ProducerClient> Topic<C> {
         partition.is_some_and(|partition| self.turns.contains_key(&partition))
     }
 
-    /// Whether the topic must wait for its records in another producer.
+    /// Whether the topic must wait for its records in another client.
     pub(super) fn is_held_back(&self, client: &Arc<C>) -> bool {
-        self.leftovers.could_be_overtaken_by(client)
+        self.groups.hold_back(client)
     }
 
-    /// Returns the reference that a record holds while it is in `client`.
-    pub(super) fn unreported(&mut self, client: &Arc<C>) -> Arc<Unreported<C>> {
-        self.unreported.upgrade().unwrap_or_else(|| {
-            let unreported = Arc::new(Unreported {
-                producer: Arc::clone(client),
-                _list: Arc::clone(&self.leftovers),
-            });
-            self.unreported = Arc::downgrade(&unreported);
-            unreported
-        })
-    }
-
-    /// Makes other producers wait for the records that are in this one now.
+    /// Makes other clients wait for all records that have entered.
     pub(super) fn set_aside(&mut self) {
-        self.leftovers.add(take(&mut self.unreported));
+        self.groups.close();
+        self.groups.set_aside();
     }
 
     /// Forgets everything that concerns the current client.
     pub(super) fn leave_client(&mut self) {
-        self.set_aside();
+        self.groups.close();
         self.found = None;
         self.is_being_looked_up = false;
         self.turns.clear();
