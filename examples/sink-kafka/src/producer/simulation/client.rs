@@ -21,11 +21,13 @@ use crate::producer::{Record, lock};
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The simulation keeps a clone of each client that it gives to a producer.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Client(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
+    /// Its number within its producer.
+    number: usize,
     now: Duration,
     queues: BTreeMap<Place, VecDeque<Entered>>,
     /// At most one for each partition.
@@ -55,11 +57,19 @@ struct Request {
 }
 
 pub(super) struct Finished {
+    pub(super) id: RecordId,
     pub(super) ticket: Ticket<Client>,
     pub(super) result: NativeResult,
 }
 
 impl Client {
+    pub(super) fn new(number: usize) -> Self {
+        Self(Arc::new(Mutex::new(Inner {
+            number,
+            ..Inner::default()
+        })))
+    }
+
     /// Whether the producer and all tickets have dropped this client.
     pub(super) fn is_closed(&self) -> bool {
         Arc::strong_count(&self.0) == 1
@@ -88,7 +98,7 @@ impl Client {
         let mut client = lock(&self.0);
         client.now = now;
         for id in take(&mut client.accepted) {
-            ledger.entered(id);
+            ledger.entered(id, client.number);
         }
     }
 
@@ -210,7 +220,7 @@ fn finish(
                 timestamp: Timestamp::NotAvailable,
             }),
         };
-        Finished { ticket, result }
+        Finished { id, ticket, result }
     })
 }
 

@@ -222,7 +222,7 @@ impl<'a> Host<'a> {
             old.phase = Phase::Draining { until };
             let state = &mut self.producers[old.membership.producer].state;
             state.begin_drain(old.membership.key);
-            self.ledger.protect_expired(index, self.now);
+            self.ledger.protect_expired(index);
         }
     }
 
@@ -237,7 +237,7 @@ impl<'a> Host<'a> {
                 Phase::Draining { .. } => {
                     state.end_drain(sink.membership.key, &sink.backlog);
                     sink.phase = Phase::Replaced;
-                    self.ledger.protect_all(index, self.now);
+                    self.ledger.protect_all(index);
                 }
                 Phase::Replaced if self.calls.iter().all(|call| call.sink != index) => {
                     self.drop_sink(index);
@@ -257,7 +257,7 @@ impl<'a> Host<'a> {
         } = &self.sinks[index];
         let producer = &mut self.producers[membership.producer];
         producer.change(|state| state.abandon(membership.key, backlog));
-        self.ledger.protect_all(index, self.now);
+        self.ledger.protect_all(index);
 
         let mut alive = self.sinks.iter().filter(|it| it.phase != Phase::Dropped);
         if alive.all(|it| it.membership != *membership) {
@@ -355,7 +355,7 @@ impl<'a> Host<'a> {
             Err(TryRecvError::Empty) => {
                 self.ledger.expired(call.id, self.now);
                 if let Phase::Draining { .. } = phase {
-                    self.ledger.protect_expired(call.sink, self.now);
+                    self.ledger.protect_expired(call.sink);
                 }
             }
         }

@@ -58,8 +58,14 @@ struct Entry {
     submission: Submission,
     stage: Stage,
     told: Option<Told>,
-    /// The first record, of any sink, that must not be stored before this one.
-    ahead_of: Option<RecordId>,
+}
+
+/// A record that a client has not yet reported.
+struct InClient {
+    /// The client's number within its producer.
+    client: usize,
+    /// Whether the other sinks of its topic must wait for it.
+    is_protected: bool,
 }
 
 /// What the sends of a partition may fail for. The manual lists each cause.
@@ -76,8 +82,8 @@ enum Excuse {
 pub(super) struct Ledger {
     max_starvation: Option<Duration>,
     entries: Vec<Entry>,
-    latest_stored: BTreeMap<Place, RecordId>,
-    latest_stored_by: BTreeMap<(Place, Membership), RecordId>,
+    in_clients: BTreeMap<RecordId, InClient>,
+    latest_stored: BTreeMap<(Place, Membership), RecordId>,
     /// The last time at which a send can begin and have each excuse.
     excuses: BTreeMap<Excuse, Duration>,
     failing_since: BTreeMap<Membership, Duration>,
@@ -96,15 +102,44 @@ impl Ledger {
             submission,
             stage: Stage::Submitted,
             told: None,
-            ahead_of: None,
         });
         self.entries.len() - 1
     }
 
-    pub(super) fn entered(&mut self, id: RecordId) {
-        let entry = &mut self.entries[id];
-        assert_eq!(entry.stage, Stage::Submitted, "record {id} entered twice");
-        entry.stage = Stage::Entered;
+    /// Checks that the record could not overtake one that must go first, whatever the brokers do.
+    pub(super) fn entered(&mut self, id: RecordId, client: usize) {
+        let Entry {
+            submission, stage, ..
+        } = &self.entries[id];
+        assert_eq!(*stage, Stage::Submitted, "record {id} entered twice");
+
+        for (earlier_id, earlier) in &self.in_clients {
+            let Submission {
+                membership, place, ..
+            } = self.entries[*earlier_id].submission;
+            let goes_first = membership == submission.membership
+                || (earlier.is_protected && place.topic == submission.place.topic);
+            let is_same_client =
+                membership.producer == submission.membership.producer && earlier.client == client;
+            assert!(
+                !goes_first || is_same_client,
+                "order: record {id} can overtake {earlier_id}"
+            );
+        }
+
+        self.entries[id].stage = Stage::Entered;
+        let is_protected = false;
+        self.in_clients.insert(
+            id,
+            InClient {
+                client,
+                is_protected,
+            },
+        );
+    }
+
+    pub(super) fn left_client(&mut self, id: RecordId) {
+        self.in_clients.remove(&id);
     }
 
     pub(super) fn has_entered(&self, id: RecordId) -> bool {
@@ -122,13 +157,8 @@ impl Ledger {
         } = entry.submission;
         entry.stage = Stage::Stored;
 
-        let before = self.latest_stored_by.insert((place, membership), id);
+        let before = self.latest_stored.insert((place, membership), id);
         assert!(before < Some(id), "order: {before:?} overtook record {id}");
-
-        let latest = self.latest_stored.entry(place).or_default();
-        let is_overtaken = entry.ahead_of.is_some_and(|first| *latest >= first);
-        assert!(!is_overtaken, "order: another sink overtook record {id}");
-        *latest = id.max(*latest);
     }
 
     pub(super) fn reported(&mut self, id: RecordId, report: &Report, now: Duration) {
@@ -169,23 +199,19 @@ impl Ledger {
     }
 
     /// From now on, no record may overtake the expired ones of this draining sink.
-    pub(super) fn protect_expired(&mut self, sink: usize, now: Duration) {
-        self.protect(sink, now, |entry| entry.told == Some(Told::Expired));
+    pub(super) fn protect_expired(&mut self, sink: usize) {
+        self.protect(sink, |entry| entry.told == Some(Told::Expired));
     }
 
     /// From now on, no record may overtake those that this sink has left in a client.
-    pub(super) fn protect_all(&mut self, sink: usize, now: Duration) {
-        self.protect(sink, now, |_| true);
+    pub(super) fn protect_all(&mut self, sink: usize) {
+        self.protect(sink, |_| true);
     }
 
-    fn protect(&mut self, sink: usize, now: Duration, is_selected: impl Fn(&Entry) -> bool) {
-        let next = self.entries.len();
-        let recent = self.entries.iter_mut().rev();
-        for entry in recent.take_while(|it| it.submission.at + 2 * MAX_STAY > now) {
-            if entry.submission.sink == sink && entry.stage == Stage::Entered && is_selected(entry)
-            {
-                entry.ahead_of.get_or_insert(next);
-            }
+    fn protect(&mut self, sink: usize, is_selected: impl Fn(&Entry) -> bool) {
+        for (id, record) in &mut self.in_clients {
+            let entry = &self.entries[*id];
+            record.is_protected |= entry.submission.sink == sink && is_selected(entry);
         }
     }
 

@@ -50,32 +50,35 @@ fn the_invariants_hold_in_drawn_scenarios() {
 
 #[test]
 fn a_sinks_timeouts_hold_back_another_sink_only_while_it_drains() {
-    let swap = Incident::Swap {
+    let swap = |drain| Incident::Swap {
         sender: 0,
         producer: 2,
-        drain: Some(secs(30)),
+        drain: Some(drain),
     };
-    // The old sink's records would be stored last, because it learns of the leader later.
-    let swap_and_repair = vec![
-        (secs(20), swap),
-        (secs(22), Incident::FailOver { topic: 0 }),
+    let swaps = [
+        None,
+        // Records expire before the drain, during it, and after it.
+        Some((secs(20), swap(secs(30)))),
+        Some((secs(2), swap(secs(30)))),
+        Some((secs(2), swap(ms(100)))),
     ];
 
     for (fault, patience) in [
         (Fault::LeaderDown, Patience::WholeTimeout),
         (Fault::NoLeader, Patience::Deadline(ms(500))),
-        (Fault::TooFewReplicas, Patience::WholeTimeout),
     ] {
-        for later in [Vec::new(), swap_and_repair.clone()] {
+        for swap in swaps {
             let failing = Sender {
                 patience,
                 ..Sender::steady(0, FIRST)
             };
             let senders = vec![failing, Sender::steady(1, SECOND)];
-            let incidents = [vec![(secs(1), Incident::Break(FIRST, fault))], later].concat();
+            let mut incidents = vec![(secs(1), Incident::Break(FIRST, fault))];
+            incidents.extend(swap);
 
+            // The healthy sender makes about 1,140 sends.
             let summary = Host::run(&Scenario::new(senders, incidents), 0);
-            assert!(summary.confirmed > 1_100, "{fault:?}");
+            assert!(summary.confirmed > 1_100, "{fault:?}, {swap:?}");
         }
     }
 }

@@ -73,7 +73,8 @@ impl Producer {
         let finished = clients.flat_map(|client| client.step(now, scenario, cluster, ledger));
 
         let now = self.start + now;
-        for Finished { ticket, result } in Vec::from_iter(finished) {
+        for Finished { id, ticket, result } in Vec::from_iter(finished) {
+            ledger.left_client(id);
             drop(ticket.slot);
             let (topic, client) = (ticket.topic, &ticket.unreported.client);
             let report =
@@ -119,7 +120,7 @@ impl Producer {
     }
 
     fn finish_opening(&mut self) {
-        let client = Client::default();
+        let client = Client::new(self.openings);
         self.clients.push(client.clone());
         self.state.finish_opening(Ok(client));
     }
