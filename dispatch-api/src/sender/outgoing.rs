@@ -36,8 +36,11 @@ use crate::support::encoding::Fingerprint;
 /// | [`deduplication_id`](Self::deduplication_id) | No | Yes | Yes | No | No |
 ///
 /// Every send gives the message a new id, so sending a clone stores a second message. A message
-/// that is converted from an [`Envelope`] keeps the envelope's id and source. A plain SQS sink,
-/// which `SqsQueue::send` uses, does not send that id: its FIFO queue needs a
+/// that is converted from an [`Envelope`] keeps the envelope's id and source, and a queue that
+/// deduplicates stores it once for each tenant. Those copies can
+/// [share an idempotency key](Envelope::with_tenant).
+///
+/// A plain SQS sink, which `SqsQueue::send` uses, does not send the id: its FIFO queue needs a
 /// [deduplication id](Self::deduplication_id), or must deduplicate by content.
 #[derive(Clone)]
 #[must_use]
@@ -158,6 +161,7 @@ impl Outgoing {
         source: Cow<'static, str>,
         services: &HostServices,
     ) -> (Envelope, DeliveryContext) {
+        let has_callers_id = matches!(self.body, Body::Hook(_));
         let mut envelope = match self.body {
             Body::Own {
                 bytes,
@@ -181,7 +185,13 @@ impl Outgoing {
         {
             *id = Fingerprint::of([tenant.as_bytes(), id.as_bytes()]).to_hex();
         }
-        let ctx = DeliveryContext::attempt(NonZeroU32::MIN).with_additions(additions);
+        let mut ctx = DeliveryContext::attempt(NonZeroU32::MIN).with_additions(additions);
+
+        // The caller may send one envelope to several tenants that share a queue or a stream.
+        if has_callers_id && !ctx.has_deduplication_id() {
+            let tenant = envelope.tenant_id();
+            ctx.sink_mark = tenant.map(|it| Fingerprint::of([it.as_bytes()]));
+        }
         (envelope, ctx)
     }
 }

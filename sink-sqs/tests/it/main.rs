@@ -50,6 +50,7 @@ mod routes;
 mod sdk_config;
 mod sender;
 mod settlement;
+mod shared_envelope;
 mod skew;
 mod slow_link;
 #[cfg(feature = "default-chain")]

@@ -58,7 +58,7 @@ pub struct DeliveryContext {
     forward_headers: Option<Arc<HeaderForwarding>>,
     origin: Option<Arc<Origin>>,
     redelivery: Option<Arc<Redelivery>>,
-    /// Distinguishes this sink's copy of the hook within a deduplication scope.
+    /// Distinguishes the copy for this sink or tenant within a deduplication scope.
     pub(crate) sink_mark: Option<Fingerprint>,
     deadline: Option<Instant>,
     direct: bool,
@@ -378,7 +378,9 @@ impl DeliveryContext {
     ///
     /// For a sink with a [scope](crate::plugin::Guarantees::dedup_scope), a dispatcher appends
     /// `:sink:` and 16 hex digits if another sink of the hook's route has the same scope, or if the
-    /// delivery has moved from another destination. Such an id has at most 128 characters.
+    /// delivery has moved from another destination. A [`Sender`](crate::Sender) also appends such a
+    /// suffix to the id of a caller's envelope that has a tenant. An id with this suffix has at most
+    /// 128 characters.
     #[must_use]
     pub fn deduplication_id(&self, id: EnvelopeId) -> String {
         let (replay_id, redelivery) = (self.replay_id(), self.redelivery());

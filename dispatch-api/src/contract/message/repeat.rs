@@ -21,6 +21,9 @@ impl Message<'_> {
     /// [`HeaderForwarding`](crate::message::HeaderForwarding)) are omitted, and so are proxy
     /// credentials unless you list them with [`DeliveryContext::with_forward_headers`].
     ///
+    /// If the messages of several tenants can [share an id](Envelope::with_tenant), forward their
+    /// envelopes with a [`Sender`](crate::Sender).
+    ///
     /// # Errors
     ///
     /// Returns `Permanent` with code `NotRepeatable` if the id is not a UUID, or if `body` does not
