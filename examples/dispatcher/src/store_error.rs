@@ -12,7 +12,8 @@ pub enum StoreError {
     /// The disk is full, or the database has failed.
     #[error("the store is unavailable: {0}")]
     Unavailable(Arc<str>),
-    /// An operator must act first, for example by upgrading a node or supplying a key.
+    /// An operator must act first, for example by upgrading a node or supplying a key. Or the hook
+    /// has the id of another tenant's hook, and needs its own.
     #[error("{0}")]
     Conflict(Arc<str>),
 }

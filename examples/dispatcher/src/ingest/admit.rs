@@ -48,6 +48,7 @@ impl Intake {
         routed.count();
 
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
+        hook.has_callers_id = false;
         *hook.selection = Some(Selection {
             routes,
             undecided: routed.undecided,

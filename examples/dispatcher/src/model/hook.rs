@@ -8,14 +8,16 @@ use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 use dispatch_api::routes::RouteSnapshot;
 
-use super::Revision;
 use super::delivery::Target;
+use super::{Revision, StoreError};
+use crate::tenant::TenantKey;
 
 /// A hook to store.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct NewHook {
-    /// The hook. If a stored hook has the same id, this one is a duplicate of it.
+    /// The hook. If a stored hook of the same tenant has its id, this one is a duplicate of it. If
+    /// a hook of another tenant has its id, storing it fails.
     pub envelope: Envelope,
     /// The names of the sinks. The hook gets one delivery for each.
     pub sinks: Vec<Arc<str>>,
@@ -32,6 +34,9 @@ pub struct NewHook {
         allow(dead_code, reason = "SQLite always looks")
     )]
     pub(crate) has_new_id: bool,
+    /// A caller chose its id, and may have given it to another tenant too. Ingest repeats an id
+    /// only for a replayed signature, which is a duplicate at every tenant.
+    pub(crate) has_callers_id: bool,
     /// Present if `sinks` are all that its route selects. The wrapper keeps this type unwind safe:
     /// the sinks in a selection are never called.
     pub(crate) selection: AssertUnwindSafe<Option<Selection>>,
@@ -49,6 +54,7 @@ impl NewHook {
             repeats_for: None,
             adds_sinks: false,
             has_new_id: false,
+            has_callers_id: true,
             selection: AssertUnwindSafe(None),
             placed: None,
         }
@@ -80,6 +86,26 @@ impl NewHook {
     pub(crate) fn dedupe_key(&self) -> Option<&str> {
         let key = self.repeats_for.and(self.envelope.dedupe_key());
         key.filter(|key| !key.is_empty())
+    }
+
+    /// Checks the tenant of the stored hook that has the same id. An empty name is no tenant.
+    pub(crate) fn check_owner(&self, tenant: &str) -> Result<(), SharedId> {
+        let own = TenantKey::of_lane(self.envelope.tenant_id().unwrap_or_default());
+        match self.has_callers_id && own.name() != TenantKey::of_lane(tenant).name() {
+            true => Err(SharedId),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A hook was not stored, because a hook of another tenant has its id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SharedId;
+
+impl From<SharedId> for StoreError {
+    fn from(_: SharedId) -> Self {
+        let text = "a hook of another tenant has the same id: give each tenant's hook its own id";
+        Self::Conflict(text.into())
     }
 }
 

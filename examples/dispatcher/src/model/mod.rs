@@ -29,7 +29,7 @@ pub(crate) use self::delivery::{
 };
 pub(crate) use self::failure::{Failure, ResponseText, reason};
 pub use self::hook::{Kept, NewHook};
-pub(crate) use self::hook::{Placed, Selection, WriteGuard};
+pub(crate) use self::hook::{Placed, Selection, SharedId, WriteGuard};
 pub(crate) use self::lane::{Cursor, Lane, Place, Scope};
 pub(crate) use self::quarantine::{
     QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,

@@ -111,7 +111,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Returns a [`StoreError`] if the write fails. The sender should retry.
+    /// Returns a [`StoreError`] if the write fails. The sender should retry. If a hook of another
+    /// tenant has the same id, the error is [`StoreError::Conflict`], and the retry needs a new id.
     pub async fn keep(&self, hook: NewHook) -> Result<Kept, StoreError> {
         self.backend().insert(hook).await
     }

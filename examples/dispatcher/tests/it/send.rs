@@ -1,6 +1,7 @@
 //! `send`, as a user runs it, against the in-process server.
 
 mod service;
+mod shared_ids;
 
 use crate::machine::free_port;
 use crate::support::{

@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
-use dispatch_api::SinkError;
 use dispatch_api::dispatch::{DueDelivery, Stop};
+use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::{HostServices, Problems, shown};
 use dispatch_api::routes::{Routed, TenantRoutes};
+use dispatch_api::{Envelope, SinkError};
 use indicatif::ProgressBar;
 
 use super::diagnostics::{Diagnostics, Location};
 use super::hook::Hook;
+use super::ids::IdLines;
 use super::input::{Input, Line, MAX_LINE_BYTES};
 use super::output::Reported;
 use super::report::Read;
 use super::tenants::Tenants;
 use crate::ingest::Source;
+use crate::model::SharedId;
 use crate::store::{Kept, Key, NewHook, Position, StoreError};
 
 /// Reading pauses while more deliveries than this are pending.
@@ -37,6 +40,7 @@ pub(super) struct Intake {
     services: HostServices,
     outbox: Arc<Reported>,
     diagnostics: Diagnostics,
+    id_lines: IdLines,
     /// The unknown tenants that have been reported by name.
     unknown: HashSet<String>,
     read: Read,
@@ -45,8 +49,19 @@ pub(super) struct Intake {
 #[derive(Default)]
 struct Batch {
     hooks: Vec<NewHook>,
+    /// One for each hook.
+    lines: Vec<BatchLine>,
     /// The size of the input that was read for it.
     bytes: usize,
+}
+
+/// The facts about a hook that are reported once the store has its result.
+struct BatchLine {
+    location: Location,
+    /// The id, if the line sets it.
+    id: Option<EnvelopeId>,
+    /// The hook, if no sink selects it.
+    filtered: Option<Envelope>,
 }
 
 impl Intake {
@@ -63,6 +78,7 @@ impl Intake {
             services,
             outbox,
             diagnostics: Diagnostics::new(bar),
+            id_lines: IdLines::default(),
             unknown: HashSet::new(),
             read: Read::default(),
         }
@@ -106,14 +122,12 @@ impl Intake {
                 self.add(line, input.ordinal(), &mut batch).await;
             }
 
-            self.store(batch.hooks, input.position())
-                .await
-                .with_context(|| {
-                    format!(
-                        "the batch that ends at line {} was not stored",
-                        input.line()
-                    )
-                })?;
+            self.store(batch, input.position()).await.with_context(|| {
+                format!(
+                    "the batch that ends at line {} was not stored",
+                    input.line()
+                )
+            })?;
         }
     }
 
@@ -159,6 +173,11 @@ impl Intake {
                 }
                 self.diagnostics
                     .accepted(location, &warnings.take_warnings());
+                batch.lines.push(BatchLine {
+                    location,
+                    id: new.has_callers_id.then(|| new.envelope.id()),
+                    filtered: new.sinks.is_empty().then(|| new.envelope.clone()),
+                });
                 batch.hooks.push(new);
             }
             Err(error) => {
@@ -207,21 +226,30 @@ impl Intake {
         Ok(routed)
     }
 
-    async fn store(
-        &mut self,
-        hooks: Vec<NewHook>,
-        position: Option<Position>,
-    ) -> Result<(), StoreError> {
-        let filtered: Vec<_> = hooks
-            .iter()
-            .map(|hook| hook.sinks.is_empty().then(|| hook.envelope.clone()))
-            .collect();
-        let results = self.outbox.store.keep_all(hooks, position).await?;
-        for (result, filtered) in results.into_iter().zip(filtered) {
-            if result != Kept::New {
-                self.read.repeats += 1;
-            } else if let Some(hook) = filtered {
-                self.outbox.writer.lock().await.filtered(&hook).await;
+    async fn store(&mut self, batch: Batch, position: Option<Position>) -> Result<(), StoreError> {
+        let results = self.outbox.store.keep_all(batch.hooks, position).await?;
+        for (result, line) in results.into_iter().zip(batch.lines) {
+            let stored_as = match result {
+                Ok(Kept::New) => {
+                    if let Some(hook) = &line.filtered {
+                        self.outbox.writer.lock().await.filtered(hook).await;
+                    }
+                    line.id
+                }
+                Ok(Kept::Repeat(original)) => {
+                    self.read.repeats += 1;
+                    line.id.filter(|id| *id == original)
+                }
+                Err(SharedId) => {
+                    self.read.hooks -= 1;
+                    self.read.bad_lines += 1;
+                    let problems = self.id_lines.shared(line.id);
+                    self.diagnostics.rejected(line.location, problems);
+                    None
+                }
+            };
+            if let Some(id) = stored_as {
+                self.id_lines.add(id, line.location);
             }
         }
 
@@ -256,6 +284,7 @@ fn new_hook(
 
     // A hook that failed at several sinks has a line for each, all with the same id.
     new.adds_sinks = hook.is_dead_letter;
+    new.has_callers_id = hook.has_callers_id;
     new
 }
 

@@ -12,9 +12,10 @@
 //! shared sinks. Unbalanced quotes or braces end any input other than JSON Lines. A FIFO queue
 //! receives the hooks of one source and tenant in input order, apart from retries.
 //!
-//! A hook is skipped as a duplicate in two cases: its `id` is in the run's store, or the input
-//! gives it a `dedupe_key` that this store has seen for the same tenant and source within three
-//! days. An event id that is read from the body or the headers only sets the idempotency key.
+//! A hook is skipped as a duplicate in two cases: the run's store has its `id` for the same tenant,
+//! or the input gives it a `dedupe_key` that this store has seen for the same tenant and source
+//! within three days. An event id that is read from the body or the headers only sets the
+//! idempotency key. A hook is invalid if the store has its `id` for another tenant.
 //!
 //! # The service's store
 //!
@@ -44,6 +45,7 @@
 mod dead_letters;
 mod diagnostics;
 pub(crate) mod hook;
+mod ids;
 pub(crate) mod input;
 mod intake;
 mod output;

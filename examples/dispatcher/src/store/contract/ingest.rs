@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use dispatch_api::Envelope;
 use futures_util::future::try_join_all;
 
 use super::fixture::{Fixture, HOUR, dead, hook, hook_of, ids, with_key};
 use crate::model::Filter;
-use crate::store::{Kept, NewHook};
+use crate::store::{Kept, NewHook, StoreError};
 
 on_both_stores!(
     a_dedupe_key_is_scoped_by_tenant_source_and_time,
     a_known_id_is_a_duplicate,
+    an_id_of_another_tenant_is_an_error_that_changes_nothing,
     one_of_several_concurrent_duplicates_is_new,
     a_duplicate_requeues_dead_and_discarded_deliveries,
 );
@@ -44,6 +46,37 @@ async fn a_known_id_is_a_duplicate(store: Fixture) {
     let id = store.add(copy(&hook)).await;
     assert_eq!(store.insert(hook).await.unwrap(), Kept::Repeat(id));
     store.claim(1).await;
+}
+
+async fn an_id_of_another_tenant_is_an_error_that_changes_nothing(store: Fixture) {
+    for (first, second, is_duplicate) in [
+        (Some("acme"), Some("acme"), true),
+        (None, Some("default"), true),
+        (Some("default"), None, true),
+        (Some("acme"), Some("globex"), false),
+        (Some("acme"), None, false),
+        (None, Some("acme"), false),
+    ] {
+        let [id, new_id] = [(); 2].map(|()| hook().envelope.id());
+        let of = |id, tenant: Option<&str>| {
+            let envelope = Envelope::new(id, "github", 1, "{}");
+            let envelope = tenant.into_iter().fold(envelope, Envelope::with_tenant);
+            NewHook::new(envelope, vec!["main".into()])
+        };
+        let keyed = |hook| with_key(hook, &id.to_string(), HOUR);
+        store.add(of(id, first)).await;
+
+        let result = store.insert(keyed(of(id, second))).await;
+
+        if is_duplicate {
+            assert_eq!(result.unwrap(), Kept::Repeat(id));
+        } else {
+            assert!(matches!(result, Err(StoreError::Conflict(_))), "{result:?}");
+            let corrected = store.insert(keyed(of(new_id, second))).await;
+            assert_eq!(corrected.unwrap(), Kept::New, "the key is still free");
+        }
+    }
+    store.claim(9).await;
 }
 
 async fn one_of_several_concurrent_duplicates_is_new(store: Fixture) {

@@ -20,7 +20,7 @@ use super::intake::Fault;
 use super::lease::MAX_CLOCK_LEAD;
 use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
 use super::{Postgres, Shared, queries};
-use crate::model::{Addition, Cursor, Kept, Lane, NewHook, Result, StoreError, Target};
+use crate::model::{Addition, Cursor, Kept, Lane, NewHook, Result, SharedId, StoreError, Target};
 use crate::routing::Written;
 use crate::tenant::TenantKey;
 
@@ -142,6 +142,7 @@ impl Postgres {
         let original = match inserted {
             Inserted::New { .. } => return Ok(Written::Done(Kept::New)),
             Inserted::Outdated => return Ok(Written::Outdated),
+            Inserted::SharedId => return Err(SharedId.into()),
             Inserted::DuplicateId { .. } => envelope.id(),
             Inserted::DuplicateKey => self.holder_of_key(envelope).await?,
         };

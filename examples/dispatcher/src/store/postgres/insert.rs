@@ -16,6 +16,7 @@ use crate::store::claim::NodeState;
 /// The parameters of `insert.sql`. Unlike JSON, arrays need no parsing by the server.
 #[derive(Default)]
 pub(super) struct Insert<'a> {
+    new: Vec<&'a NewHook>,
     hooks: HookColumns<'a>,
     deliveries: DeliveryColumns<'a>,
     /// The ids that may already be stored.
@@ -59,8 +60,17 @@ pub(super) enum Inserted {
         seq: i64,
     },
     DuplicateKey,
+    /// A hook of another tenant has its id.
+    SharedId,
     /// Its route has changed since it was placed.
     Outdated,
+}
+
+/// A stored hook that has the id of a new one.
+struct Known {
+    seq: i64,
+    /// Empty if the hook has no tenant.
+    tenant: String,
 }
 
 pub(super) struct Outcome {
@@ -93,6 +103,7 @@ impl<'a> Insert<'a> {
     fn push(&mut self, hook: &'a NewHook, encoding: Encoding) {
         let epochs = self.epoch.into_iter().chain([hook.epoch()]);
         self.epoch = epochs.min_by_key(|epoch| epoch.number);
+        self.new.push(hook);
 
         let Self {
             hooks, deliveries, ..
@@ -169,6 +180,14 @@ impl<'a> Insert<'a> {
         let known = self.find_known(client, statements).await?;
         let epoch = self.epoch.unwrap_or_default();
 
+        let stored = |hook: &NewHook| known.get(hook.envelope.id().as_bytes().as_slice());
+        let is_shared =
+            |hook: &NewHook| stored(hook).is_some_and(|it| hook.check_owner(&it.tenant).is_err());
+        // A rejected hook must not take its dedupe key, or its retry would be a duplicate.
+        let keys = self.new.iter().zip(&hooks.key);
+        let keys =
+            Vec::from_iter(keys.map(|(hook, key)| key.as_deref().filter(|_| !is_shared(hook))));
+
         let row = client
             .query_one(
                 &statement,
@@ -176,7 +195,7 @@ impl<'a> Insert<'a> {
                     &hooks.id,
                     &hooks.source,
                     &hooks.tenant,
-                    &hooks.key,
+                    &keys,
                     &hooks.ttl_ms,
                     &hooks.request,
                     &hooks.body,
@@ -197,10 +216,11 @@ impl<'a> Insert<'a> {
 
         let numbers: Vec<Option<i64>> = row.try_get("hooks")?;
         let outdated: Vec<i32> = row.try_get("outdated")?;
-        let inserted = hooks.id.iter().zip(numbers).zip(1..);
-        let inserted = inserted.map(|((id, seq), position)| match (seq, known.get(id)) {
+        let inserted = self.new.iter().zip(numbers).zip(1..);
+        let inserted = inserted.map(|((hook, seq), position)| match (seq, stored(hook)) {
             (Some(seq), _) => Inserted::New { seq },
-            (None, Some(&seq)) => Inserted::DuplicateId { seq },
+            (None, Some(_)) if is_shared(hook) => Inserted::SharedId,
+            (None, Some(&Known { seq, .. })) => Inserted::DuplicateId { seq },
             (None, None) if outdated.contains(&position) => Inserted::Outdated,
             (None, None) => Inserted::DuplicateKey,
         });
@@ -210,18 +230,20 @@ impl<'a> Insert<'a> {
         })
     }
 
-    /// The sequence numbers of the ids that are already stored.
+    /// The hooks that are already stored, by id.
     async fn find_known(
         &self,
         client: &Client,
         statements: &StatementCache,
-    ) -> Result<HashMap<Vec<u8>, i64>, Error> {
+    ) -> Result<HashMap<Vec<u8>, Known>, Error> {
         let mut known = HashMap::new();
         if !self.uncertain_ids.is_empty() {
-            let sql = "SELECT id, seq FROM hooks WHERE id = ANY($1)";
+            let sql =
+                "SELECT id, seq, coalesce(tenant, '') AS tenant FROM hooks WHERE id = ANY($1)";
             let statement = statements.prepare(client, sql).await?;
             for row in client.query(&statement, &[&self.uncertain_ids]).await? {
-                known.insert(row.try_get("id")?, row.try_get("seq")?);
+                let (seq, tenant) = (row.try_get("seq")?, row.try_get("tenant")?);
+                known.insert(row.try_get("id")?, Known { seq, tenant });
             }
         }
         Ok(known)

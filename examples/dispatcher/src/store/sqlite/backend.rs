@@ -30,7 +30,7 @@ use crate::store::sql::{self, Storage, Update};
 impl Backend for Sqlite {
     async fn insert(&self, hook: NewHook) -> Result<Kept> {
         let kept = self.keep_all(vec![hook], None).await?;
-        Ok(kept.first().copied().unwrap_or(Kept::New))
+        Ok(kept.first().copied().unwrap_or(Ok(Kept::New))?)
     }
 
     async fn add_deliveries(&self, additions: Vec<Addition>, replay: EnvelopeId) -> Result<usize> {

@@ -11,7 +11,7 @@ use crate::database::filter::is_failed_export;
 use crate::database::{Value, body, values};
 use crate::model::DeliveryState::{self, Dead, Delivered, Discarded, Pending};
 use crate::model::Origin::{Directed, Returned};
-use crate::model::{Addition, Place, Target, request};
+use crate::model::{Addition, Place, SharedId, Target, request};
 use crate::store::sql::Update;
 use crate::store::{Kept, NewHook};
 use crate::tenant::TenantKey;
@@ -54,6 +54,23 @@ struct StoredHook {
 }
 
 impl Writer {
+    /// Like [`Self::insert`], but changes nothing if a hook of another tenant has the id.
+    pub(super) fn insert_unless_shared(
+        &mut self,
+        encoded: EncodedHook,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<Result<Kept, SharedId>> {
+        let hook = &encoded.hook;
+        if hook.has_callers_id
+            && let Some(stored) = self.find(hook.envelope.id())?
+            && let Err(shared) = hook.check_owner(&stored.tenant)
+        {
+            return Ok(Err(shared));
+        }
+
+        self.insert(encoded, None, effects).map(Ok)
+    }
+
     pub(super) fn insert(
         &mut self,
         EncodedHook {

@@ -57,7 +57,7 @@ use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 use crate::activity::{Counts, Recorder};
 use crate::database::{Database as _, Value, values};
 use crate::model::Origin::{Directed, Returned};
-use crate::model::{DeliveryState, SinkId, SinkNames as _, Transition};
+use crate::model::{DeliveryState, SharedId, SinkId, SinkNames as _, Transition};
 use crate::routing::{Router, RouterState};
 use crate::search::SearchState;
 use crate::tenant::sql::{is_of_current_life, lane_tenant};
@@ -217,13 +217,13 @@ impl Sqlite {
         Ok(Self { commands, shared })
     }
 
-    /// As [`Store::keep`](super::Store::keep) for several, all or none, in the order given, together with how far the
-    /// input that they come from was read.
+    /// Like [`Store::keep`](super::Store::keep) for several hooks, in order and in one transaction,
+    /// which also stores the position in their input. A shared id fails only its own hook.
     pub(crate) async fn keep_all(
         &self,
         hooks: Vec<NewHook>,
         read: Option<Position>,
-    ) -> Result<Vec<Kept>, StoreError> {
+    ) -> Result<Vec<Result<Kept, SharedId>>, StoreError> {
         if let Some(fault) = *self.shared.disk_fault() {
             return Err(StoreError::Unavailable(fault.to_string().into()));
         }
@@ -252,7 +252,7 @@ impl Sqlite {
             drop(queued);
             let kept = placed
                 .into_iter()
-                .map(|hook| writer.insert(hook, None, effects));
+                .map(|hook| writer.insert_unless_shared(hook, effects));
             let kept = kept.collect::<rusqlite::Result<_>>()?;
             if let Some(read) = read {
                 let sql = "INSERT OR REPLACE INTO inputs VALUES(?1, ?2, ?3, ?4)";

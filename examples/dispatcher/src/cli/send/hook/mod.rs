@@ -50,6 +50,8 @@ pub struct Hook {
     pub only_sink: Option<String>,
     /// The line comes from a dead-letter file, whether or not it names a sink.
     pub(crate) is_dead_letter: bool,
+    /// The line sets the id.
+    pub(crate) has_callers_id: bool,
     pub(crate) warnings: Vec<Problem>,
 }
 
@@ -62,6 +64,7 @@ impl Hook {
     pub fn parse(line: &[u8], services: &HostServices) -> Result<Self, Problems> {
         let mut object = Object::new(json::parse_object(line), &KEYS);
         let is_dead_letter = object.get("dead_letter").is_some();
+        let has_callers_id = object.non_empty("id").is_some();
         let mut envelope = object.envelope(is_dead_letter, services);
         let [only_sink, verification] = object.failure().unwrap_or_default();
         if let Some(status) = verification {
@@ -72,6 +75,7 @@ impl Hook {
             envelope,
             only_sink,
             is_dead_letter,
+            has_callers_id,
             warnings,
         })
     }

@@ -173,7 +173,7 @@ async fn a_hook_is_not_a_duplicate_of_its_own_attempt_whose_response_was_lost() 
             "pg_stat_activity WHERE datname = current_database() AND query LIKE '-- Stores hooks%'";
         db.until("SELECT is_called FROM attempts").await;
         db.run(&format!(
-            "INSERT INTO hooks VALUES (next_hook(), uuid_send('{id}'), now_ms(), '', '', '', '')"
+            "INSERT INTO hooks VALUES (next_hook(), uuid_send('{id}'), now_ms(), '', 'acme', '', '')"
         ))
         .await;
         db.run(&format!("SELECT pg_terminate_backend(pid) FROM {stalled}"))
