@@ -199,7 +199,12 @@ impl SqsApi {
 
     /// Fetches the attributes needed to open a subscription.
     pub(super) async fn attributes(&self, queue_url: &str) -> Result<QueueAttributes, SourceError> {
-        let names = &["QueueArn", "RedrivePolicy", "VisibilityTimeout"];
+        let names = &[
+            "MessageRetentionPeriod",
+            "QueueArn",
+            "RedrivePolicy",
+            "VisibilityTimeout",
+        ];
         self.named_attributes(queue_url, names).await
     }
 
@@ -250,6 +255,11 @@ impl QueueAttributes {
 
     pub(super) fn visibility_timeout(&self) -> Result<Duration, SourceError> {
         self.number("VisibilityTimeout").map(Duration::from_secs)
+    }
+
+    /// The retention period in seconds, which an emulator may omit.
+    pub(super) fn retention(&self) -> Option<u64> {
+        self.number("MessageRetentionPeriod").ok()
     }
 
     pub(super) fn number(&self, name: &str) -> Result<u64, SourceError> {

@@ -24,7 +24,7 @@ impl SqsQueue {
     /// # async fn create() -> Result<(), Box<dyn std::error::Error>> {
     /// let orders = sink_sqs::SqsQueue::for_queue("orders.fifo")?;
     /// let dead = orders.sibling("orders-dead.fifo")?;
-    /// dead.create([]).await?;
+    /// dead.create([("MessageRetentionPeriod", "1209600")]).await?; // 14 days, the maximum
     ///
     /// let arn = &dead.attributes().await?["QueueArn"];
     /// let policy = format!(r#"{{"deadLetterTargetArn":"{arn}","maxReceiveCount":5}}"#);

@@ -119,6 +119,10 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// or ARN. The subscription writes this policy to the queue when it opens, and fails to open if it
 /// cannot.
 ///
+/// Give the dead-letter queue a longer `MessageRetentionPeriod` than the queue. A standard queue's
+/// message keeps its age when it is moved, so SQS can otherwise delete it at once. A subscription
+/// that declares the policy of a standard queue logs a warning if that period is shorter.
+///
 /// SQS counts every receive of a message as an attempt. A FIFO queue with a redrive policy is
 /// therefore read one message per request, so that a failing message does not use up the attempts
 /// of the messages behind it. [`SqsQueue::fifo_batches`] lifts this limit.

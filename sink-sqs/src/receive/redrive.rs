@@ -67,6 +67,13 @@ pub(super) struct SourceQueue<'a> {
     pub(super) attributes: &'a QueueAttributes,
 }
 
+/// The dead-letter queue, as SQS reports it.
+struct Target {
+    arn: String,
+    /// In seconds.
+    retention: Option<u64>,
+}
+
 impl RedrivePolicy {
     /// Returns the policy that `plan` declares, if any.
     ///
@@ -136,7 +143,10 @@ impl RedrivePolicy {
     ) -> Result<(), SourceError> {
         let queue = source.name;
         let own = source.attributes.arn()?;
-        let target = self.target(api, source).await?;
+        let Target {
+            arn: target,
+            retention,
+        } = self.target(api, source).await?;
         let (owner, dead_letter) = split_arn(&target);
 
         if own == target {
@@ -169,6 +179,21 @@ impl RedrivePolicy {
             ));
         }
 
+        // A message keeps its age when it is moved, except between FIFO queues.
+        if let Some((seconds, dead_letter_seconds)) = source.attributes.retention().zip(retention)
+            && dead_letter_seconds < seconds
+            && !is_fifo
+        {
+            tracing::warn!(
+                queue,
+                seconds,
+                dead_letter,
+                dead_letter_seconds,
+                "the dead-letter queue keeps messages for less time than the queue, so SQS deletes \
+                 an old message as soon as it is dead-lettered: raise its MessageRetentionPeriod"
+            );
+        }
+
         let policy = source.attributes.redrive_policy();
         if policy.is_some_and(|policy| is_same_policy(policy, &target, self.max_attempts)) {
             return Ok(());
@@ -189,8 +214,8 @@ impl RedrivePolicy {
         Ok(())
     }
 
-    /// Resolves the dead-letter queue to the ARN that SQS reports for it.
-    async fn target(&self, api: &SqsApi, source: &SourceQueue<'_>) -> Result<String, SourceError> {
+    /// Looks up the dead-letter queue.
+    async fn target(&self, api: &SqsApi, source: &SourceQueue<'_>) -> Result<Target, SourceError> {
         let missing = |error: SourceError| match error.class() {
             ErrorClass::Config if error.code() == "QueueDoesNotExist" => SourceError::config(
                 "DeadLetterMissing",
@@ -214,7 +239,10 @@ impl RedrivePolicy {
                 if split_arn(arn).0 != split_arn(source.attributes.arn()?).0 =>
             {
                 // Skip the lookup: the caller rejects a queue in another account or region.
-                return Ok(arn.clone());
+                return Ok(Target {
+                    arn: arn.clone(),
+                    retention: None,
+                });
             }
             DeadLetter::Arn { name, account, .. } => {
                 let url = api.queue_url(name, Some(account)).await;
@@ -223,7 +251,10 @@ impl RedrivePolicy {
         };
 
         let attributes = api.attributes(&url).await.map_err(missing)?;
-        Ok(attributes.arn()?.to_owned())
+        Ok(Target {
+            arn: attributes.arn()?.to_owned(),
+            retention: attributes.retention(),
+        })
     }
 }
 

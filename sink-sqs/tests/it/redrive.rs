@@ -7,9 +7,11 @@ use dispatch_api::consume::{
     Consumer, ConsumerSettings, Received, Settlement, Stop, SubscriptionPlan,
 };
 use serde_json::{Value, json};
-use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
+use sink_testkit::conformance::Observer;
+use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 
 use crate::bench::{config, sink};
+use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, make, open, options, receive, receive_one};
 
 const SET: Operation = Operation::SetQueueAttributes;
@@ -98,6 +100,45 @@ async fn the_policy_is_written_when_the_subscription_opens_however_the_queue_is_
         let asked = queue.server.requests_of(SET)[0].json();
         let attributes = asked["Attributes"].as_object().unwrap();
         assert_eq!(attributes.len(), 1, "no other attribute is touched");
+    }
+}
+
+#[tokio::test]
+async fn a_dead_letter_queue_that_would_delete_old_messages_gets_a_warning() {
+    // On this clock, the subscription opens on the thread that is observed.
+    count_only_idle_time();
+    for (suffix, own, dead, warnings) in [
+        ("", "1209600", "345600", 1),
+        ("", "345600", "345599", 1),
+        ("", "345600", "345600", 0),
+        ("", "345600", "1209600", 0),
+        // A FIFO message's age restarts in the dead-letter queue.
+        (".fifo", "1209600", "345600", 0),
+    ] {
+        let server = SqsServer::start().await.unwrap();
+        let [queue, dead_letter] = ["hooks", "dead"].map(|name| format!("{name}{suffix}"));
+        for (name, seconds) in [(&queue, own), (&dead_letter, dead)] {
+            let url = make(&server, name).await;
+            let request =
+                json!({"QueueUrl": url, "Attributes": {"MessageRetentionPeriod": seconds}});
+            server.call(SET, request).await.unwrap();
+        }
+        let plan = plan(Some(5), Some(&server.queue_url(&dead_letter)));
+
+        // The second subscription finds the policy in place.
+        for requests in [3, 2] {
+            let observer = Observer::new();
+            let _listening = observer.listen();
+            server.clear_requests();
+
+            let options = options(&server.queue_url(&queue));
+            open(options, &plan).await.unwrap();
+
+            let log = observer.text();
+            let found = log.matches("raise its MessageRetentionPeriod").count();
+            assert_eq!(found, warnings, "{queue}, {own}, {dead}: {log}");
+            assert_eq!(server.requests().len(), requests);
+        }
     }
 }
 
