@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use dispatch_api::plugin::HostServices;
 use dispatch_api::{Outcome, Sender, Sink, SinkError};
 use http::StatusCode;
 use serde_json::json;
@@ -153,6 +154,36 @@ async fn any_want_of_credentials_is_transient_and_logged_once_without_a_secret()
         assert!(!log.contains(SECRET), "{log}");
     }
     assert_eq!(world.server.connections(), 0);
+}
+
+#[tokio::test]
+async fn the_error_of_a_malformed_file_names_it_and_quotes_nothing() {
+    let Some((world, file)) = alone_with(&[("AWS_EC2_METADATA_DISABLED", "true")]).await else {
+        return;
+    };
+    let keys = format!("aws_access_key_id = OWN\naws_secret_access_key = {SECRET}\n");
+    let invalid = "InvalidCredentials";
+
+    for (start, code, mistake) in [
+        (&b"[default]\n  "[..], invalid, "indented"),
+        (b"\xEF\xBB\xBF[default]\n", invalid, "byte order mark"),
+        (b"[default]\nregion: OWN\n", invalid, "`key: value`"),
+        (b"# caf\xE9\n[default]\n", "NoCredentials", "not UTF-8"),
+    ] {
+        std::fs::write(&file, [start, keys.as_bytes()].concat()).unwrap();
+        for options in [config(&world), profile(&world, "default")] {
+            // New services have no cached result.
+            let sink = sink_of(options, &HostServices::new());
+            let error = deliver(&sink).await.unwrap_err();
+
+            let shown = format!("{error} {error:?}");
+            assert_eq!(error.code(), code, "{shown}");
+            assert!(shown.contains(file.to_str().unwrap()), "{shown}");
+            assert_eq!(shown.contains("/dev/null"), code == invalid, "{shown}");
+            assert!(shown.contains(mistake), "{shown}");
+            assert!(!shown.contains(SECRET) && !shown.contains("OWN"), "{shown}");
+        }
+    }
 }
 
 #[tokio::test]

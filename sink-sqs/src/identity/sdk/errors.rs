@@ -11,6 +11,7 @@ use aws_sdk_sts::operation::assume_role_with_web_identity::AssumeRoleWithWebIden
 use dispatch_api::plugin::shown;
 use dispatch_api::{Outcome, SinkError};
 
+use super::files::syntax_advice;
 use crate::identity::errors::{
     HOST_STEP, StsError, causes, invalid_credentials, io_cause, provider_failed,
 };
@@ -56,7 +57,10 @@ pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkE
         }
         None if causes(error).any(is_unsupported_login) => invalid_credentials(LOGIN_REMEDY),
         None if is_invalid_profile(error) => {
-            let text = provider_failed(error, provider).text().to_owned();
+            let mut text = provider_failed(error, provider).text().to_owned();
+            if causes(error).any(is_syntax_error) {
+                text += &format!(": {}", syntax_advice());
+            }
             SinkError::transient(Outcome::NotStored, "InvalidCredentials", text)
         }
         None => match endpoint_cause(error) {
@@ -78,6 +82,10 @@ fn needs_sso_login(cause: &(dyn Error + 'static)) -> bool {
 
 fn is_unsupported_login(cause: &(dyn Error + 'static)) -> bool {
     cause.to_string().contains("`credentials-login` feature")
+}
+
+fn is_syntax_error(cause: &(dyn Error + 'static)) -> bool {
+    cause.to_string().ends_with("could not parse profile file")
 }
 
 fn is_invalid_profile(error: &CredentialsError) -> bool {

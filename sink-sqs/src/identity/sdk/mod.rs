@@ -2,6 +2,7 @@
 
 mod connector;
 mod errors;
+mod files;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -161,6 +162,11 @@ impl Loader {
             };
             if let Some(response) = connector.last_error_response() {
                 provider += &format!(" ({response})");
+            }
+            if matches!(error, CredentialsError::CredentialsNotLoaded(_))
+                && let Some(fault) = files::encoding_fault()
+            {
+                provider += &format!(" ({fault})");
             }
             identity_failed(&error, &provider)
         })
