@@ -36,6 +36,7 @@ mod guide;
 mod handle;
 mod host_identity;
 mod managing;
+mod onboarding;
 mod plain;
 mod public_api;
 mod queue_options;
