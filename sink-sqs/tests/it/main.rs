@@ -36,6 +36,7 @@ mod guide;
 mod handle;
 mod host_identity;
 mod managing;
+mod onboarding;
 mod plain;
 mod public_api;
 mod queue_options;
@@ -50,6 +51,7 @@ mod routes;
 mod sdk_config;
 mod sender;
 mod settlement;
+mod shared_envelope;
 mod skew;
 mod slow_link;
 #[cfg(feature = "default-chain")]
