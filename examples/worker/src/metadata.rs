@@ -85,13 +85,15 @@ impl<'a> Metadata<'a> {
     }
 
     /// The key that duplicates share. A replay has its own, because it is meant to be handled again.
+    /// So has each tenant's copy of one hook.
     ///
     /// The broker's id is no substitute: a stream or topic that is created again reuses its ids.
     pub(crate) fn duplicate_key(&self) -> Option<String> {
         let key = self.idempotency_key.as_deref()?;
+        let tenant = self.tenant_id.as_deref().unwrap_or("default");
         Some(match &self.replay_id {
-            Some(replay_id) => format!("{key}#replay:{replay_id}"),
-            None => key.to_owned(),
+            Some(replay_id) => format!("{tenant:?}{key}#replay:{replay_id}"),
+            None => format!("{tenant:?}{key}"),
         })
     }
 }

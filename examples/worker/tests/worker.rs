@@ -279,10 +279,18 @@ async fn a_message_of_no_known_format_is_kept_until_the_redrive_policy_takes_it(
 
 #[tokio::test]
 async fn a_hook_that_was_handled_is_not_handled_again_where_that_is_asked_for() {
-    for (dedupe, runs) in [(true, 1), (false, 2)] {
+    let keyed = envelope("twice").with_dedupe_key("d-1");
+    let copies = ["acme", "globex"].map(|tenant| envelope("copy").with_tenant(tenant));
+
+    for (hooks, dedupe, runs) in [
+        ([keyed.clone(), keyed.clone()], true, 1),
+        ([keyed.clone(), keyed], false, 2),
+        ([envelope("twice"), envelope("twice")], true, 1),
+        (copies, true, 2),
+    ] {
         let place = Place::new().await;
-        for _ in 0..2 {
-            place.send(&envelope("twice").with_dedupe_key("d-1")).await;
+        for hook in &hooks {
+            place.send(hook).await;
         }
         let more = format!("handler.dedupe = {dedupe}\nsource.concurrency = 1");
         place.configure("echo run >> runs", &more);
