@@ -54,7 +54,7 @@ impl Handshakes {
     }
 
     /// Connects a client that never reconnects, and whose socket and tasks belong to `home`. It
-    /// calls `on_end` in the poll in which it disconnects.
+    /// calls `on_end` in the poll in which it disconnects or its task panics, and may call it again.
     ///
     /// # Errors
     ///
@@ -86,6 +86,21 @@ impl Handshakes {
     }
 }
 
+/// Calls a function when it is dropped.
+struct OnDrop<F: Fn()>(F);
+
+impl<F: Fn()> OnDrop<F> {
+    fn call_early(&self) {
+        (self.0)();
+    }
+}
+
+impl<F: Fn()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
 /// The client always attempts one reconnection, and does so in its own task, where a handshake
 /// would block. That attempt therefore gets an unresolvable name, which makes the client stop and
 /// discard its queued messages.
@@ -98,10 +113,12 @@ async fn connect_once(
     let nowhere = nowhere.expect("a URL's host may have any length");
     let known = vec![server.clone(), nowhere.clone()];
 
+    // The client's task owns the callback, and drops it however that task ends.
+    let on_end = OnDrop(on_end);
     let has_connected = AtomicBool::new(false);
     let choose_server = move |_, _| {
         let addr = if has_connected.swap(true, Ordering::Relaxed) {
-            on_end();
+            on_end.call_early();
             nowhere.clone()
         } else {
             server.clone()

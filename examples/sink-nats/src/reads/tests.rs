@@ -1,9 +1,14 @@
 //! Pins the behaviour of `async-nats` that [`Reads`](super::Reads) relies on. If the client survives
 //! an unreadable message one day, the source no longer needs its single pulls.
 
+use std::future::poll_fn;
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::panic::resume_unwind;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use async_nats::rustls::crypto::aws_lc_rs;
@@ -24,6 +29,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
 // The pull has the connection's second subscription.
 const GOOD: &[u8] = b"MSG a 2 2\r\nok\r\n";
+const CARRIAGE_RETURN: &[u8] = b"HMSG a 2 25 25\r\nNATS/1.0\r\nX-Note: a\rb\r\n\r\n\r\n";
 const BAD_VALUE: &[u8] = b"HMSG a 2 18 18\r\nNATS/1.0\r\nA: \xE9\r\n\r\n\r\n";
 const BAD_NAME: &[u8] = b"HMSG a 2 20 20\r\nNATS/1.0\r\nA B: c\r\n\r\n\r\n";
 const BAD_SUBJECT: &[u8] = b"MSG \xE9 2 0\r\n\r\n";
@@ -35,12 +41,31 @@ enum Step {
     Send(Vec<&'static [u8]>),
     /// Sends nothing for [`CHECK_INTERVAL`].
     Idle,
+    /// Makes the client's task panic at the next message.
+    ArmPanic,
     Close,
+}
+
+/// The waker of a pull. The client's task calls it for each message, so it can make that task panic.
+struct PanickingWaker {
+    inner: Waker,
+    is_armed: Arc<AtomicBool>,
+}
+
+impl Wake for PanickingWaker {
+    fn wake(self: Arc<Self>) {
+        self.inner.wake_by_ref();
+
+        // Timers call it too, but not from a task.
+        if tokio::task::try_id().is_some() && self.is_armed.swap(false, Ordering::SeqCst) {
+            resume_unwind(Box::new("injected"));
+        }
+    }
 }
 
 #[tokio::test]
 async fn only_an_unreadable_message_ends_a_connection_on_data() {
-    use Step::{Close, Idle};
+    use Step::{ArmPanic, Close, Idle};
     let send = |parts: &[&'static [u8]]| Step::Send(parts.to_vec());
     let (start, last_byte) = BAD_VALUE.split_at(BAD_VALUE.len() - 1);
 
@@ -54,11 +79,13 @@ async fn only_an_unreadable_message_ends_a_connection_on_data() {
             (vec![send(&[GOOD, start]), Close], false),
             (vec![send(&[b"PING\r\n"]), Idle, Close], false),
             (vec![send(&[b"INFO {}\r\n"]), Idle, Close], false),
+            (vec![send(&[CARRIAGE_RETURN]), Close], false),
             (vec![send(&[BAD_VALUE])], true),
             (vec![send(&[BAD_NAME])], true),
             (vec![send(&[BAD_SUBJECT])], true),
             (vec![send(&[GOOD, BAD_VALUE, GOOD])], true),
             (vec![send(&[GOOD, start]), Idle, send(&[last_byte])], true),
+            (vec![ArmPanic, send(&[GOOD])], true),
         ];
         table.into_iter().enumerate().map(move |row| (is_tls, row))
     });
@@ -98,8 +125,16 @@ async fn ends_on_data(
 
     let request = Outgoing::new("pull", String::new());
     let deadline = Instant::now() + HANG_TIMEOUT;
-    let pulling = connection.pull(&request, 10, deadline, HANG_TIMEOUT, &drop);
-    let (pulled, _still_open) = tokio::join!(pulling, run_steps(steps, &connection, data));
+    let mut pull = pin!(connection.pull(&request, 10, deadline, HANG_TIMEOUT, &drop));
+    let is_armed = Arc::default();
+    let pulling = poll_fn(|cx| {
+        let (inner, is_armed) = (cx.waker().clone(), Arc::clone(&is_armed));
+        let waker = Waker::from(Arc::new(PanickingWaker { inner, is_armed }));
+        pull.as_mut().poll(&mut Context::from_waker(&waker))
+    });
+
+    let serving = run_steps(steps, &connection, data, &is_armed);
+    let (pulled, _still_open) = tokio::join!(pulling, serving);
 
     assert!(matches!(pulled, Err(Failure::Error(error)) if error.code() == "ConnectionLost"));
     connection.may_have_met_unreadable()
@@ -110,6 +145,7 @@ async fn run_steps(
     steps: Vec<Step>,
     connection: &Connection,
     data: mpsc::Sender<Vec<u8>>,
+    is_armed: &AtomicBool,
 ) -> Option<mpsc::Sender<Vec<u8>>> {
     let tick = || sleep(Duration::from_millis(5));
     for step in steps {
@@ -123,6 +159,7 @@ async fn run_steps(
                 }
             }
             Step::Idle => sleep(CHECK_INTERVAL).await,
+            Step::ArmPanic => is_armed.store(true, Ordering::SeqCst),
             Step::Close => {
                 // The pull shares this task, and must first get its turn.
                 tick().await;
