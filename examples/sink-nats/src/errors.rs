@@ -1,8 +1,11 @@
 //! Parses a stream's acknowledgement, and maps JetStream and connection errors to error classes.
 
 use std::borrow::Cow;
+use std::error::Error;
+use std::io;
 use std::time::Duration;
 
+use async_nats::rustls::pki_types::InvalidDnsNameError;
 use async_nats::{ConnectError, ConnectErrorKind};
 use dispatch_api::{ErrorClass, Outcome, Receipt, SinkError};
 use serde::Deserialize;
@@ -237,16 +240,25 @@ pub(crate) fn not_connected(error: ConnectError) -> SinkError {
             "InvalidCredentials",
             "cannot sign the server's challenge: correct credentials_file",
         ),
-        ConnectErrorKind::Tls => SinkError::config(
-            "InvalidTls",
-            "TLS setup failed: correct tls.root_certificates or the server name",
-        ),
+        ConnectErrorKind::Tls if error.source().is_some_and(is_tls_setup_error) => {
+            SinkError::config(
+                "InvalidTls",
+                "TLS setup failed: correct tls.root_certificates or the server name",
+            )
+        }
         _ => not_stored(
             "ConnectFailed",
             "cannot connect to any server: check servers, the network and certificates",
         ),
     }
     .with_source(error)
+}
+
+/// Returns whether the cause of a TLS error is in the options: unusable root certificates, or an
+/// invalid server name. Other causes are the server's, such as a certificate for another name. Those
+/// are transient, so that no hook is dead-lettered while an operator fixes the server.
+fn is_tls_setup_error(cause: &(dyn Error + 'static)) -> bool {
+    cause.is::<io::Error>() || cause.is::<InvalidDnsNameError>()
 }
 
 /// Returns a transient error for an operation that had no effect.

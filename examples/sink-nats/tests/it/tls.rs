@@ -38,6 +38,7 @@ async fn a_server_is_trusted_by_the_configured_root_alone_and_by_its_name() {
     let error = trusted.deliver(&envelope(), &ctx()).await.unwrap_err();
     assert_eq!(parts(&error).2, "NoStream", "connected and asked");
 
+    // A configuration error would dead-letter the hooks while a server has the wrong certificate.
     let connect_failed = ("transient", Outcome::NotStored, "ConnectFailed");
     let misnamed = sink(&format!("127.0.0.1:{port}"), &trusting);
     let error = misnamed.deliver(&envelope(), &ctx()).await.unwrap_err();
@@ -52,4 +53,9 @@ async fn a_server_is_trusted_by_the_configured_root_alone_and_by_its_name() {
     let error = encrypting.deliver(&envelope(), &ctx()).await.unwrap_err();
     assert_eq!(parts(&error), connect_failed);
     assert_eq!(plain.connects().len(), 0);
+
+    let rootless = sink(&format!("localhost:{port}"), &trusting);
+    std::fs::remove_file(path("root.pem")).unwrap();
+    let error = rootless.deliver(&envelope(), &ctx()).await.unwrap_err();
+    assert_eq!(parts(&error), ("config", Outcome::NotStored, "InvalidTls"));
 }
