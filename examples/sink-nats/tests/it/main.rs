@@ -17,6 +17,7 @@ mod consuming;
 mod fake;
 mod fan_out;
 mod handlers;
+mod headers;
 mod interruptions;
 mod lost_pulls;
 mod permissions;

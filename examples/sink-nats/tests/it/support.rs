@@ -60,12 +60,23 @@ pub(crate) fn parts(error: &SinkError) -> (&'static str, Outcome, &str) {
     (error.class().as_str(), error.outcome(), error.code())
 }
 
-/// Stores a message with a header that the client can neither write nor read.
+/// Headers that the client can neither write nor read.
+pub(crate) const NOT_UTF8: &[u8] = b"NATS/1.0\r\nA: \xE9";
+
+/// Stores a message with the headers [`NOT_UTF8`].
 pub(crate) async fn publish_unreadable(server: &NatsServer) {
-    let frames = b"CONNECT {\"headers\":true}\r\nSUB stored 1\r\n\
-        HPUB hooks.acme stored 18 18\r\nNATS/1.0\r\nA: \xE9\r\n\r\n\r\n";
+    publish_headers(server, NOT_UTF8).await;
+}
+
+/// Stores a message without a body. `headers` begins with the version line, and is sent unchecked.
+pub(crate) async fn publish_headers(server: &NatsServer, headers: &[u8]) {
+    let size = headers.len() + "\r\n\r\n".len();
+    let start = format!(
+        "CONNECT {{\"headers\":true}}\r\nSUB stored 1\r\nHPUB {SUBJECT} stored {size} {size}\r\n"
+    );
+    let frames = [start.as_bytes(), headers, b"\r\n\r\n\r\n"].concat();
     let mut socket = TcpStream::connect(server.address()).await.unwrap();
-    socket.write_all(frames).await.unwrap();
+    socket.write_all(&frames).await.unwrap();
 
     let mut lines = BufReader::new(socket).lines();
     while !lines
