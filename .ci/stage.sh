@@ -404,9 +404,12 @@ EOF
 
 stage_broker_clusters() {
     scenarios <<EOF
-broker_clusters --sinks kafka
-broker_clusters --sinks nats
+broker_clusters --checks faults --sinks kafka
+broker_clusters --checks faults --sinks nats
 EOF
+
+    # It runs alone, because creating hundreds of partitions would delay the failovers above.
+    scenarios <<<"broker_clusters --checks onboarding"
 }
 
 # The seeds below 200 that the test leaves out only because their outage has hundreds of tenants.

@@ -6,17 +6,18 @@ import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Self, TypeVar
 
 import aiohttp
 import nats
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from nats.js import JetStreamContext
 
-from .checks import ScenarioError, poll, require, wait_until
+from .checks import STALL_TIMEOUT, ScenarioError, poll, require, wait_until
 from .node import Config
 from .options import REPOSITORY
 from .servers import kill, start_process
@@ -26,7 +27,7 @@ NODES = range(3)
 # The topics, or the streams and their subjects.
 HOOKS = "hooks"
 DEAD_LETTERS = "dead"
-# The consumer group, or the durable consumer.
+# The durable consumer, or the prefix of a topic's consumer group.
 GROUP = "workers"
 PARTITIONS = 6
 # Seconds. Three JVMs start slowly on a busy machine.
@@ -37,7 +38,7 @@ T = TypeVar("T")
 
 
 class NotReadyError(Exception):
-    """A node is starting or catching up."""
+    """A node or a worker is starting or catching up."""
 
 
 TRANSIENT_ERRORS = (
@@ -87,12 +88,24 @@ class Cluster(ABC):
     async def dead_letters(self) -> int:
         return await self._retry("the number of dead letters", self._count_dead_letters)
 
+    async def messages(self, queue: str) -> list[bytes]:
+        """The bodies that a queue has stored."""
+        return await self._retry(f"the messages of {queue}", partial(self._read, queue))
+
+    async def wait_until_settled(self, queue: str) -> None:
+        """Waits until the workers have settled every message of a queue."""
+        await self._retry(f"{queue} to be settled", partial(self._check_settled, queue))
+
     @abstractmethod
-    def sink(self) -> Config:
+    async def create_queue(self, queue: str) -> None:
+        """Returns at the cluster's response, when some nodes may not be ready."""
+
+    @abstractmethod
+    def sink(self, queue: str) -> Config:
         """The required options of the dispatcher's sink."""
 
     @abstractmethod
-    def source(self) -> Config:
+    def source(self, queue: str) -> Config:
         """The required options of a worker's queue source."""
 
     @abstractmethod
@@ -106,6 +119,13 @@ class Cluster(ABC):
     @abstractmethod
     async def _check_replicas(self) -> None:
         """Raises a transient error unless every node serves current replicas."""
+
+    @abstractmethod
+    async def _check_settled(self, queue: str) -> None:
+        """Raises a transient error unless the workers have settled every message."""
+
+    @abstractmethod
+    async def _read(self, queue: str) -> list[bytes]: ...
 
     @abstractmethod
     async def _count_dead_letters(self) -> int: ...
@@ -135,11 +155,15 @@ class NatsCluster(Cluster):
         super().__init__(bed)
         self._monitors = self._reserve_addresses()
 
-    def sink(self) -> Config:
-        return {"kind": "nats", "servers": self.addresses, "subject": HOOKS}
+    async def create_queue(self, queue: str) -> None:
+        async with self._jetstream(STALL_TIMEOUT) as jetstream:
+            await self._add_stream(jetstream, queue)
 
-    def source(self) -> Config:
-        consumer = {"stream": HOOKS, "durable": GROUP}
+    def sink(self, queue: str) -> Config:
+        return {"kind": "nats", "servers": self.addresses, "subject": queue}
+
+    def source(self, queue: str) -> Config:
+        consumer = {"stream": queue, "durable": GROUP}
         return {"kind": "nats", "servers": self.addresses, **consumer}
 
     async def _configure(self, node: int) -> list[str | Path]:
@@ -161,9 +185,11 @@ class NatsCluster(Cluster):
     async def _create_queues(self) -> None:
         async with self._jetstream() as jetstream:
             for name in (HOOKS, DEAD_LETTERS):
-                await jetstream.add_stream(
-                    name=name, subjects=[name], num_replicas=len(NODES)
-                )
+                await self._add_stream(jetstream, name)
+
+    @staticmethod
+    async def _add_stream(jetstream: JetStreamContext, name: str) -> None:
+        await jetstream.add_stream(name=name, subjects=[name], num_replicas=len(NODES))
 
     async def _check_replicas(self) -> None:
         # This endpoint covers the node's streams and consumers.
@@ -172,15 +198,29 @@ class NatsCluster(Cluster):
                 if not response.ok:
                     raise NotReadyError(await response.text())
 
+    async def _check_settled(self, queue: str) -> None:
+        async with self._jetstream() as jetstream:
+            consumer = await jetstream.consumer_info(queue, GROUP)
+        if consumer.num_pending or consumer.num_ack_pending:
+            raise NotReadyError(f"{queue} has unsettled messages")
+
+    async def _read(self, queue: str) -> list[bytes]:
+        async with self._jetstream() as jetstream:
+            last = (await jetstream.stream_info(queue)).state.last_seq
+            stored = [await jetstream.get_msg(queue, n) for n in range(1, last + 1)]
+        return [message.data or b"" for message in stored]
+
     async def _count_dead_letters(self) -> int:
         async with self._jetstream() as jetstream:
             return (await jetstream.stream_info(DEAD_LETTERS)).state.messages
 
     @asynccontextmanager
-    async def _jetstream(self) -> AsyncIterator[JetStreamContext]:
+    async def _jetstream(
+        self, timeout: float = REQUEST_TIMEOUT
+    ) -> AsyncIterator[JetStreamContext]:
         address = self.addresses[min(self._running)]
         async with await nats.connect(address, allow_reconnect=False) as client:
-            yield client.jetstream(timeout=REQUEST_TIMEOUT)
+            yield client.jetstream(timeout=timeout)
 
 
 class KafkaCluster(Cluster):
@@ -193,11 +233,16 @@ class KafkaCluster(Cluster):
         output = subprocess.check_output(["bash", "-ec", script, library], text=True)
         self._java = output.splitlines()
 
-    def sink(self) -> Config:
-        return {"kind": "kafka", "brokers": self.addresses, "topic": HOOKS}
+    async def create_queue(self, queue: str) -> None:
+        topic = NewTopic(queue, PARTITIONS, len(NODES))
+        created = self._creator.create_topics([topic], request_timeout=STALL_TIMEOUT)
+        await asyncio.wrap_future(created[queue])
 
-    def source(self) -> Config:
-        return self.sink() | {"group": GROUP}
+    def sink(self, queue: str) -> Config:
+        return {"kind": "kafka", "brokers": self.addresses, "topic": queue}
+
+    def source(self, queue: str) -> Config:
+        return self.sink(queue) | {"group": self._group(queue)}
 
     async def _configure(self, node: int) -> list[str | Path]:
         address, peers = self.addresses[node], self._peer_addresses
@@ -237,14 +282,66 @@ class KafkaCluster(Cluster):
                 if any(len(it.isrs) < len(NODES) for it in topic.partitions.values()):
                     raise NotReadyError(f"{name} is under-replicated")
 
+    async def _check_settled(self, queue: str) -> None:
+        def check() -> None:
+            partitions = [TopicPartition(queue, n) for n in range(PARTITIONS)]
+            with self._consumer(queue) as consumer:
+                # The ends are read last, because a retry appends before it commits.
+                for committed in consumer.committed(partitions, REQUEST_TIMEOUT):
+                    _, end = consumer.get_watermark_offsets(committed, REQUEST_TIMEOUT)
+                    if max(committed.offset, 0) < end:
+                        raise NotReadyError(f"{queue} has uncommitted records")
+
+        await asyncio.to_thread(check)
+
+    async def _read(self, queue: str) -> list[bytes]:
+        def read() -> list[bytes]:
+            bodies: list[bytes] = []
+            ends: set[int | None] = set()
+            with self._consumer(queue) as consumer:
+                consumer.assign(
+                    [TopicPartition(queue, n, 0) for n in range(PARTITIONS)]
+                )
+                while len(ends) < PARTITIONS:
+                    record = consumer.poll(REQUEST_TIMEOUT)
+                    if record is None:
+                        raise NotReadyError(f"a partition of {queue} does not respond")
+                    if (error := record.error()) is None:
+                        bodies.append(record.value() or b"")
+                    elif error.code() == KafkaError._PARTITION_EOF:
+                        ends.add(record.partition())
+                    else:
+                        raise KafkaException(error)
+            return bodies
+
+        return await asyncio.to_thread(read)
+
     async def _count_dead_letters(self) -> int:
-        settings = self._client_settings(min(self._running)) | {"group.id": "unused"}
         partition = TopicPartition(DEAD_LETTERS, 0)
-        with closing(Consumer(settings)) as consumer:
+        with self._consumer(DEAD_LETTERS) as consumer:
             _, end = await asyncio.to_thread(
                 consumer.get_watermark_offsets, partition, REQUEST_TIMEOUT
             )
         return end
+
+    @staticmethod
+    def _group(queue: str) -> str:
+        return f"{GROUP}-{queue}"
+
+    def _consumer(self, queue: str) -> closing[Consumer]:
+        """A client that reads the workers' offsets, but neither joins nor commits."""
+        settings = {
+            "group.id": self._group(queue),
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+            "fetch.wait.max.ms": 10,
+        }
+        return closing(Consumer(self._client_settings(min(self._running)) | settings))
+
+    @cached_property
+    def _creator(self) -> AdminClient:
+        """Outlives each request, because closing a client would delay the first send."""
+        return self._admin(min(self._running))
 
     def _admin(self, node: int) -> AdminClient:
         """A new client has no stale metadata and no reconnection backoff."""
@@ -252,3 +349,6 @@ class KafkaCluster(Cluster):
 
     def _client_settings(self, node: int) -> Config:
         return {"bootstrap.servers": self.addresses[node], "log_level": 0}
+
+
+CLUSTERS: dict[str, type[Cluster]] = {"nats": NatsCluster, "kafka": KafkaCluster}

@@ -163,12 +163,14 @@ class Node:
     async def resume(self, sink: str) -> None:
         await self.post(f"/v1/sinks/{sink}/resume")
 
-    async def metric(self, name: str) -> int:
-        """The sum of a metric over all its labels."""
+    async def metric(self, name: str, **labels: str) -> int:
+        """The sum of a metric's samples that have these labels."""
         lines = (await self.request("GET", "/metrics")).splitlines()
         prefixes = (name + "{", name + " ")
         samples = (line for line in lines if line.startswith(prefixes))
-        return round(sum(float(sample.split()[-1]) for sample in samples))
+        pairs = [f'{label}="{value}"' for label, value in labels.items()]
+        matching = (it for it in samples if all(pair in it for pair in pairs))
+        return round(sum(float(sample.split()[-1]) for sample in matching))
 
     async def wait_until_drained(self) -> None:
         async for _ in poll(f"{self.name} to report no pending deliveries"):

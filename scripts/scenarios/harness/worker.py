@@ -24,7 +24,15 @@ HANDLER = (
 class Worker:
     _process: asyncio.subprocess.Process
 
-    def __init__(self, bed: Testbed, binary: Path, source: Config, name: str) -> None:
+    def __init__(
+        self,
+        bed: Testbed,
+        binary: Path,
+        source: Config,
+        name: str,
+        handler: Config | None = None,
+    ) -> None:
+        """With another `handler`, no hook is reported."""
         self.name = name
         # Includes duplicates, and continues across restarts.
         self.handled_at: list[float] = []
@@ -32,15 +40,9 @@ class Worker:
         self._binary = binary
         self._address = f"{HOST}:{bed.reserve_port()}"
         self._config = bed.directory / f"{name}.toml"
-        output = bed.directory / f"{name}.handled"
-        output.touch()
-        handler = {
-            "kind": "command",
-            "command": ["/bin/sh", "-c", HANDLER, str(output)],
-        }
+        handler = handler or self._reporting_handler()
         config = {"metrics_addr": self._address, "source": source, "handler": handler}
         self._config.write_text(tomli_w.dumps(config))
-        bed.cleanup.callback(asyncio.create_task(self._follow(output)).cancel)
 
     async def start(self) -> None:
         self._process = await start_process(
@@ -68,6 +70,12 @@ class Worker:
             self._require_running()
             if len(self.handled_at) > count:
                 return
+
+    def _reporting_handler(self) -> Config:
+        output = self._bed.directory / f"{self.name}.handled"
+        output.touch()
+        self._bed.cleanup.callback(asyncio.create_task(self._follow(output)).cancel)
+        return {"kind": "command", "command": ["/bin/sh", "-c", HANDLER, str(output)]}
 
     def _require_running(self) -> None:
         status = self._process.returncode

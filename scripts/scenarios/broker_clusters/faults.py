@@ -1,32 +1,22 @@
-"""A dispatcher and two workers on a three-node NATS or Kafka cluster with faults.
-
-Under steady traffic, the broker's nodes get a rolling restart, then each is killed in
-turn, and then each worker is restarted. The programs have their default settings, except
-that the workers dead-letter a message after five attempts.
-
-Fails if a hook is lost, altered or dead-lettered, if delivery does not resume while a
-killed node or a stopped worker is down, or if a program does not become healthy again.
-"""
+"""A dispatcher and two workers on a cluster whose nodes restart and crash."""
 
 import time
-from argparse import ArgumentParser, Namespace
+from argparse import Namespace
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import cycle, pairwise
 
-from .harness.checks import ScenarioError, poll, require, wait_until
-from .harness.clusters import DEAD_LETTERS, NODES, Cluster, KafkaCluster, NatsCluster
-from .harness.ledger import Hook, Ledger, random_id
-from .harness.node import Node, configuration
-from .harness.options import add_sinks, add_size, add_store, executable
-from .harness.report import Table
-from .harness.senders import HttpSender, traffic
-from .harness.store import StoreKind, create_store
-from .harness.testbed import Testbed, testbed
-from .harness.worker import Worker
+from ..harness.checks import ScenarioError, poll, require, wait_until
+from ..harness.clusters import CLUSTERS, DEAD_LETTERS, HOOKS, NODES, Cluster
+from ..harness.ledger import Hook, Ledger, random_id
+from ..harness.node import Node, configuration
+from ..harness.report import Table
+from ..harness.senders import HttpSender, traffic
+from ..harness.store import create_store
+from ..harness.testbed import Testbed, testbed
+from ..harness.worker import Worker
 
-CLUSTERS: dict[str, type[Cluster]] = {"nats": NatsCluster, "kafka": KafkaCluster}
 # Kafka records are keyed by tenant, and both workers' partitions need traffic.
 TENANTS = [f"tenant{number}" for number in range(16)]
 MAX_ATTEMPTS = 5
@@ -99,35 +89,15 @@ FAULTS: dict[str, Callable[[Pipeline], Awaitable[None]]] = {
 }
 
 
-def add_arguments(parser: ArgumentParser) -> None:
-    add_store(parser, *StoreKind)
-    add_sinks(parser, *CLUSTERS)
-    add_size(parser, "--rate", 10, "hooks per second")
-    parser.add_argument(
-        "--worker",
-        type=executable,
-        metavar="PATH",
-        help="binary of the workers (default: `worker` beside the dispatcher)",
-    )
-    parser.add_argument(
-        "--second-worker",
-        type=executable,
-        metavar="PATH",
-        help="another binary for the second worker, such as an earlier release",
-    )
-
-
 async def start_pipeline(bed: Testbed, broker: str, args: Namespace) -> Pipeline:
-    first = args.worker or args.dispatcher.with_name("worker")
-    require(first.is_file(), f"{first} does not exist; pass --worker")
     cluster = await CLUSTERS[broker].start(bed)
     store = await create_store(bed, args.store)
-    config = configuration(store.url, main=cluster.sink())
+    config = configuration(store.url, main=cluster.sink(HOOKS))
     dispatcher = await Node.start(bed, config, "dispatcher")
     policy = {"max_attempts": MAX_ATTEMPTS, "dead_letter": DEAD_LETTERS}
     workers = [
-        Worker(bed, binary, cluster.source() | policy, f"worker-{index}")
-        for index, binary in enumerate([first, args.second_worker or first])
+        Worker(bed, binary, cluster.source(HOOKS) | policy, f"worker-{index}")
+        for index, binary in enumerate([args.worker, args.second_worker or args.worker])
     ]
     for worker in workers:
         await worker.start()
