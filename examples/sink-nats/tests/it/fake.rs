@@ -119,9 +119,10 @@ impl Drop for FakeServer {
 }
 
 async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io::Result<()> {
+    // The client begins a TLS handshake only if the greeting offers one. It never completes.
     let info = serde_json::json!({
         "server_id": "FAKE", "version": "2.9.10", "proto": 1, "headers": true,
-        "max_payload": 1_048_576, "nonce": NONCE,
+        "max_payload": 1_048_576, "nonce": NONCE, "tls_available": true,
     });
     let greeting = format!("INFO {info}\r\n");
     socket.write_all(greeting.as_bytes()).await?;

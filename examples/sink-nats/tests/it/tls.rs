@@ -47,6 +47,11 @@ async fn a_server_is_trusted_by_the_configured_root_alone_and_by_its_name() {
     let error = untrusting.deliver(&envelope(), &ctx()).await.unwrap_err();
     assert_eq!(parts(&error), connect_failed);
 
+    let without_tls = NatsServer::start("");
+    let encrypting = sink(&without_tls.address(), &trusting);
+    let error = encrypting.deliver(&envelope(), &ctx()).await.unwrap_err();
+    assert_eq!(parts(&error), connect_failed);
+
     // Nothing is sent to a server without encryption.
     let plain = FakeServer::start(None).await;
     let encrypting = sink(&plain.address(), &trusting);
