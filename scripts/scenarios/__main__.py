@@ -63,6 +63,13 @@ async def run(args: argparse.Namespace) -> None:
     await scenario
 
 
+def first_error(error: BaseException) -> BaseException:
+    """Each nested task group adds a level."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
 def main() -> None:
     args = parse_arguments()
     args.dispatcher = args.dispatcher or build_release(args)
@@ -70,7 +77,7 @@ def main() -> None:
     try:
         asyncio.run(run(args))
     except* ScenarioError as errors:
-        sys.exit(f"{args.name} on {args.store} failed: {errors.exceptions[0]}")
+        sys.exit(f"{args.name} on {args.store} failed: {first_error(errors)}")
     except* (asyncio.CancelledError, KeyboardInterrupt):
         sys.exit(f"{args.name} was interrupted")
     print(f"passed; load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} CPUs")

@@ -8,8 +8,8 @@ stopped worker is down, or if a program does not become healthy again.
 
 onboarding: Under steady traffic, each new tenant gets a topic or stream, and sends to it at
 once. Each then gets a dead-letter queue, and at once a worker whose command always fails.
-Fails if a hook that the dispatcher has delivered is not in the tenant's queue, or if one
-that the worker has settled is not among the dead letters.
+Fails if a hook that the dispatcher has delivered is not in the tenant's queue, if one that
+the worker has settled is not among the dead letters, or if a worker exits with an error.
 """
 
 from argparse import ArgumentParser, Namespace

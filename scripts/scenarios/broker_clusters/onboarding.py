@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from itertools import count, cycle
 
-from ..harness.checks import poll, require
+from ..harness.checks import ScenarioError, poll, require
 from ..harness.clusters import CLUSTERS, Cluster
 from ..harness.ledger import Address, Hook, Message, random_id
 from ..harness.node import Node, configuration
@@ -72,6 +72,8 @@ class Onboarding:
         self._tenants = [f"tenant{number}" for number in range(args.topics)]
         # The hooks that the dispatcher dead-lettered because it found no queue yet.
         self.replayed = 0
+        # They fail the run only at its end, so that they hide no loss.
+        self.failed_shutdowns: list[str] = []
 
     async def admit_residents(self) -> None:
         await for_each(RESIDENTS, self._cluster.create_queue)
@@ -119,10 +121,14 @@ class Onboarding:
         await self._cluster.create_queue(queue)
         await worker.start()
         await self._cluster.wait_until_settled(tenant)
-        await worker.shut_down()
 
-        # A failure prints every log, and hundreds would hide the others.
-        (self._bed.directory / f"{name}.log").unlink()
+        try:
+            await worker.shut_down()
+        except ScenarioError as error:
+            self.failed_shutdowns.append(str(error))
+        else:
+            # A failure prints every log, and hundreds would hide the others.
+            (self._bed.directory / f"{name}.log").unlink()
 
     async def _wait_for_deliveries(self) -> None:
         """Replays dead letters, until the dispatcher has delivered every hook."""
@@ -208,6 +214,7 @@ async def run_onboarding(broker: str, args: Namespace, table: Table) -> None:
         require(not missing, f"{broker} lacks delivered hooks: {missing}")
         missing = dead_letters.missing
         require(not missing, f"{broker} lacks dead letters of settled hooks: {missing}")
+        require(not onboarding.failed_shutdowns, "; ".join(onboarding.failed_shutdowns))
 
 
 async def run(args: Namespace) -> None:
