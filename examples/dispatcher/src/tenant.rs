@@ -24,6 +24,11 @@ impl<'a> TenantKey<'a> {
         self.0.unwrap_or(DEFAULT_TENANT)
     }
 
+    /// Whether the hook is this tenant's. An empty name counts as none, as it does in a lane.
+    pub(crate) fn owns(self, hook: &Envelope) -> bool {
+        self.name() == TenantKey::of_lane(hook.tenant_id().unwrap_or_default()).name()
+    }
+
     pub(crate) fn is_default(self) -> bool {
         self.name() == DEFAULT_TENANT
     }

@@ -10,7 +10,6 @@ use dispatch_api::routes::RouteSnapshot;
 
 use super::delivery::Target;
 use super::{Revision, StoreError};
-use crate::tenant::TenantKey;
 
 /// A hook to store.
 #[derive(Debug)]
@@ -86,15 +85,6 @@ impl NewHook {
     pub(crate) fn dedupe_key(&self) -> Option<&str> {
         let key = self.repeats_for.and(self.envelope.dedupe_key());
         key.filter(|key| !key.is_empty())
-    }
-
-    /// Checks the tenant of the stored hook that has the same id. An empty name is no tenant.
-    pub(crate) fn check_owner(&self, tenant: &str) -> Result<(), SharedId> {
-        let own = TenantKey::of_lane(self.envelope.tenant_id().unwrap_or_default());
-        match self.has_callers_id && own.name() != TenantKey::of_lane(tenant).name() {
-            true => Err(SharedId),
-            false => Ok(()),
-        }
     }
 }
 

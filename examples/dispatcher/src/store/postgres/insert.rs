@@ -12,6 +12,7 @@ use super::query::Encoding;
 use crate::model::{NewHook, Origin, SinkId, Target, request};
 use crate::routing::Epoch;
 use crate::store::claim::NodeState;
+use crate::tenant::TenantKey;
 
 /// The parameters of `insert.sql`. Unlike JSON, arrays need no parsing by the server.
 #[derive(Default)]
@@ -181,8 +182,10 @@ impl<'a> Insert<'a> {
         let epoch = self.epoch.unwrap_or_default();
 
         let stored = |hook: &NewHook| known.get(hook.envelope.id().as_bytes().as_slice());
-        let is_shared =
-            |hook: &NewHook| stored(hook).is_some_and(|it| hook.check_owner(&it.tenant).is_err());
+        let is_shared = |hook: &NewHook| {
+            let owner = stored(hook).map(|it| TenantKey::of_lane(&it.tenant));
+            hook.has_callers_id && owner.is_some_and(|owner| !owner.owns(&hook.envelope))
+        };
         // A rejected hook must not take its dedupe key, or its retry would be a duplicate.
         let keys = self.new.iter().zip(&hooks.key);
         let keys =

@@ -63,9 +63,9 @@ impl Writer {
         let hook = &encoded.hook;
         if hook.has_callers_id
             && let Some(stored) = self.find(hook.envelope.id())?
-            && let Err(shared) = hook.check_owner(&stored.tenant)
+            && !TenantKey::of_lane(&stored.tenant).owns(&hook.envelope)
         {
-            return Ok(Err(shared));
+            return Ok(Err(SharedId));
         }
 
         self.insert(encoded, None, effects).map(Ok)
