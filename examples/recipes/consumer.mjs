@@ -63,6 +63,8 @@ async function handle(hook) {
     throw new Error('the hook was not verified');
   }
   const event = JSON.parse(decompress(await readBody(hook)));
+  // Each tenant can have its own copy of an event.
+  const key = `${hook.tenant_id ?? 'default'}/${hook.idempotency_key}`;
   const db = new pg.Client(DATABASE_URL);
   await db.connect();
   try {
@@ -70,7 +72,7 @@ async function handle(hook) {
     await db.query('BEGIN');
     const inserted = await db.query(
       'INSERT INTO handled_hooks (idempotency_key) VALUES ($1) ON CONFLICT DO NOTHING',
-      [hook.idempotency_key],
+      [key],
     );
     if (inserted.rowCount === 1) await apply(db, event);
     await db.query('COMMIT');

@@ -81,11 +81,13 @@ def handle(hook: dict[str, Any]) -> None:
     if verification is not None and verification["status"] != "ok":
         raise ValueError("the hook was not verified")
     event = json.loads(decompress(read_body(hook)))
+    # Each tenant can have its own copy of an event.
+    key = f"{hook.get('tenant_id') or 'default'}/{hook['idempotency_key']}"
     # One transaction: the key is stored if and only if the hook is applied.
     with psycopg.connect(DATABASE_URL) as db:
         inserted = db.execute(
             "INSERT INTO handled_hooks (idempotency_key) VALUES (%s) ON CONFLICT DO NOTHING",
-            [hook["idempotency_key"]],
+            [key],
         )
         if inserted.rowcount == 1:
             apply(db, event)

@@ -60,16 +60,16 @@ def receive() -> tuple[str, int]:
     event = json.loads(decompress(body))
     if event["type"] != "invoice.paid":
         return "", 204
+    # Each tenant can have its own copy of an event.
+    tenant = request.headers.get("x-ankusa-tenant", "default")
+    key = f"{tenant}/{request.headers['x-ankusa-idempotency-key']}"
     # One transaction: the keys are stored if and only if the hook is applied.
     with psycopg.connect(DATABASE_URL) as db:
         # A replay has the same idempotency key, but only `webhook-id` is signed.
         inserted = db.execute(
             "INSERT INTO handled_hooks (idempotency_key, webhook_id) VALUES (%s, %s)"
             " ON CONFLICT DO NOTHING",
-            [
-                request.headers["x-ankusa-idempotency-key"],
-                request.headers["webhook-id"],
-            ],
+            [key, request.headers["webhook-id"]],
         )
         if inserted.rowcount == 1:
             apply(db, event)

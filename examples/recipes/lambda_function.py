@@ -93,9 +93,11 @@ def handle(hook: dict[str, Any]) -> None:
     if verification is not None and verification["status"] != "ok":
         raise ValueError("the hook was not verified")
     event = json.loads(decompress(read_body(hook)))
+    # Each tenant can have its own copy of an event.
+    key = f"{hook.get('tenant_id') or 'default'}/{hook['idempotency_key']}"
     put_key = {
         "TableName": "handled_hooks",
-        "Item": {"id": {"S": hook["idempotency_key"]}},
+        "Item": {"id": {"S": key}},
         "ConditionExpression": "attribute_not_exists(id)",
     }
     try:

@@ -285,9 +285,9 @@ impl Envelope {
     /// [`Dispatcher`](crate::dispatch::Dispatcher) or a direct `deliver`, a queue that the tenants
     /// share can drop the copies of one id as duplicates, and still confirm them.
     ///
-    /// With a [`Sender`](crate::Sender), the queue stores each tenant's copy. The copies still share
-    /// their [idempotency key](Self::idempotency_key) unless it is derived from a
-    /// [dedupe key](Self::with_dedupe_key), so consumers must deduplicate by tenant too.
+    /// With a [`Sender`](crate::Sender), the queue stores each tenant's copy. The copies can still
+    /// share their [idempotency key](Self::idempotency_key), so consumers must deduplicate by tenant
+    /// too.
     #[must_use]
     pub fn with_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.fields_mut().tenant_id = Some(tenant_id.into());
