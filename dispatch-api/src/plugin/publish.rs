@@ -210,6 +210,10 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
         Diagnosis::from_check(self.check(deadline).await)
     }
 
+    /// Implements [`Sink::flush`], and must not block. A host that replaces or stops the sink calls it
+    /// repeatedly while it waits for deliveries to finish, and only then drains the sink.
+    fn hurry(&self) {}
+
     /// Sends the messages that the destination's client still buffers, by the deadline. It is
     /// called when the sink is drained, while deliveries in flight finish.
     async fn flush(&self, _deadline: Instant) {}
@@ -451,6 +455,10 @@ impl<P: Publish> Sink for ManagedSink<P> {
 
     async fn diagnose(&self, deadline: Instant) -> Diagnosis {
         self.publish.diagnose(deadline).await
+    }
+
+    fn flush(&self) {
+        self.publish.hurry();
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {

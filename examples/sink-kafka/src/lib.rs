@@ -225,7 +225,7 @@
 //!   the other topics that [share it](#shared-producers), with a transient error.
 //! - Tenants with their own credentials share no producer.
 //! - After a topic is deleted and created again, its sends can time out for about a minute.
-//!   Rarely, if they had already been timing out before, that takes up to a quarter of an hour.
+//!   Rarely, if they had already been timing out before, that takes many minutes.
 //! - If one partition keeps timing out for a minute, the topic's other partitions pause for up to
 //!   `timeout_ms`. While that fault lasts, the pause recurs a few times an hour.
 

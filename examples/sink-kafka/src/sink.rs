@@ -151,6 +151,10 @@ impl Publish for KafkaPublisher {
         ConcurrencyLimit::SelfLimited
     }
 
+    fn hurry(&self) {
+        self.writer.announce_drain();
+    }
+
     async fn flush(&self, deadline: Instant) {
         self.writer.flush(deadline).await;
     }

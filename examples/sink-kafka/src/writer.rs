@@ -111,6 +111,11 @@ impl Writer {
         self.batched.check(deadline).await
     }
 
+    pub(crate) fn announce_drain(&self) {
+        self.batched.announce_drain();
+        self.alone.announce_drain();
+    }
+
     pub(crate) async fn flush(&self, deadline: Instant) {
         tokio::join!(self.batched.flush(deadline), self.alone.flush(deadline));
     }

@@ -16,7 +16,8 @@
 //!
 //! The test module `simulation` checks these in seeded runs.
 //!
-//! 1. **Each record has one result.** It is `Ok` only if a broker has confirmed the record.
+//! 1. **Each record has one result.** It is `Ok` only if a broker has confirmed the record, which
+//!    `tests/it/unconfirmed.rs` checks with librdkafka itself.
 //! 2. **A record that fails as `NotStored` never entered a client**, or a broker has rejected it. A
 //!    record whose caller leaves while it waits never enters.
 //! 3. **A topic keeps its order across clients.** The records of a partition are stored in the order
@@ -151,19 +152,29 @@ impl TopicProducer {
         report.unwrap_or_else(|| Err(errors::timeout()))
     }
 
+    /// Tells the producer that the sink is being replaced. The caller repeats this until the drain ends.
+    pub(crate) fn announce_drain(&self) {
+        if let Some(membership) = self.membership.get()
+            && self.backlog.records() > 0
+        {
+            let Membership { producer, topic } = &**membership;
+            producer.state().announce_drain(*topic, Instant::now());
+        }
+    }
+
     /// Sends the sink's records and waits for them until the deadline. Each record that remains
     /// unsent reports its own error through its delivery.
     pub(crate) async fn flush(&self, deadline: Instant) {
-        let Some(membership) = self.membership.get().filter(|_| self.backlog.records() > 0) else {
+        let Some(membership) = self.membership.get() else {
             return;
         };
-        membership.producer.state().begin_drain(membership.topic);
         let _draining = EndDrainOnDrop {
             membership,
             backlog: &self.backlog,
         };
 
         while self.backlog.records() > 0 && Instant::now() < deadline {
+            self.announce_drain();
             membership.producer.state().hurry();
             let until = deadline.min(Instant::now() + HURRY_INTERVAL);
             let _ = timeout_at(until, self.backlog.emptied()).await;
@@ -204,7 +215,7 @@ impl Drop for WithdrawOnDrop<'_> {
     }
 }
 
-/// Ends the drain of a flush, even if that is cancelled.
+/// Makes the sink's successors wait for the records that a flush leaves, even if it is cancelled.
 struct EndDrainOnDrop<'a> {
     membership: &'a Membership,
     backlog: &'a Backlog,

@@ -16,7 +16,8 @@ use super::record::Record;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
 
-/// The offset with which a broker responds to a batch that it already has.
+/// The offset with which a broker responds to a batch that it already has. librdkafka counts up
+/// from it, so the batch's further records get wrong offsets. Current brokers send the real ones.
 const DUPLICATE_OFFSET: i64 = -1;
 
 pub(super) type NativeTicket = Ticket<NativeProducer>;

@@ -1,5 +1,10 @@
 //! Tests what becomes of a record that a replaced sink leaves in its producer.
 
+use std::pin::pin;
+use std::sync::Arc;
+
+use dispatch_api::plugin::BuiltSink;
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{DeliveryContext, Outcome, Sink as _};
 use futures_util::FutureExt as _;
 use serde_json::json;
@@ -80,6 +85,36 @@ async fn another_sink_waits_only_for_the_expired_records_of_a_sink_that_drains()
         let expected = is_awaited.then_some(Outcome::NotStored);
         assert_eq!(error.map(|it| it.outcome()), expected, "{case}");
     }
+}
+
+#[tokio::test]
+async fn a_route_swap_holds_back_the_new_sink_while_it_waits_for_another_key() {
+    let host = Host::start(json!({"timeout_ms": 300_000})).await;
+    host.mock.create_topic("hooks", 2, 1).unwrap();
+    host.mock.partition_leader("hooks", 0, None).unwrap();
+    let old = Arc::new(host.sink_with("hooks", &json!({"properties": {"linger.ms": 0}})));
+    let new = host.sink("hooks");
+    tokio::try_join!(check(&old), check(&new)).unwrap();
+
+    let named = NamedSink::new("main", BuiltSink::new(Arc::<KafkaSink>::clone(&old)));
+    let routes =
+        TenantRoutes::new(RouteTable::new().with_source("shop", [named], Default::default()));
+    let (hook, key) = (envelope(), |key| {
+        DeliveryContext::direct().with_ordering_key(key)
+    });
+    let (stalled, brief) = (key("d"), key("e").with_deadline(after(500)));
+
+    // The swap waits for this delivery before it drains the old sink.
+    let mut routed = pin!(routes.deliver(&hook, &stalled));
+    assert!((&mut routed).now_or_never().is_none());
+    let expired = old.deliver(&hook, &brief).await.unwrap_err();
+    assert_eq!(expired.outcome(), Outcome::Unknown);
+    let mut swap = pin!(routes.swap(RouteTable::new(), after(300_000)));
+    assert!((&mut swap).now_or_never().is_none());
+
+    let healthy = key("a").with_deadline(after(500));
+    let error = new.deliver(&hook, &healthy).await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::NotStored);
 }
 
 #[tokio::test]

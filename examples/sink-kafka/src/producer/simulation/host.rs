@@ -221,7 +221,7 @@ impl<'a> Host<'a> {
             let until = self.now + drain;
             old.phase = Phase::Draining { until };
             let state = &mut self.producers[old.membership.producer].state;
-            state.begin_drain(old.membership.key);
+            state.announce_drain(old.membership.key, self.start + self.now);
             self.ledger.protect_expired(index);
         }
     }
@@ -232,7 +232,11 @@ impl<'a> Host<'a> {
             let state = &mut self.producers[sink.membership.producer].state;
             match sink.phase {
                 Phase::Draining { until } if self.now < until && sink.backlog.records() > 0 => {
-                    state.hurry();
+                    state.announce_drain(sink.membership.key, self.start + self.now);
+                    // A host waits for the callers before it flushes the sink.
+                    if self.calls.iter().all(|call| call.sink != index) {
+                        state.hurry();
+                    }
                 }
                 Phase::Draining { .. } => {
                     state.end_drain(sink.membership.key, &sink.backlog);
@@ -342,14 +346,10 @@ impl<'a> Host<'a> {
             report = call.report.try_recv();
         }
 
-        match report {
+        let has_timed_out = match report {
             Ok(report) => {
                 self.ledger.reported(call.id, &report, self.now);
-                if report.is_err_and(|error| error.code() == "Timeout") {
-                    let (caller, answer) = oneshot::channel();
-                    producer.change(|state| state.request_lookup(key, caller));
-                    self.checks.push(answer);
-                }
+                report.is_err_and(|error| error.code() == "Timeout")
             }
             Err(TryRecvError::Closed) => panic!("result: record {} was dropped", call.id),
             Err(TryRecvError::Empty) => {
@@ -357,7 +357,14 @@ impl<'a> Host<'a> {
                 if let Phase::Draining { .. } = phase {
                     self.ledger.protect_expired(call.sink);
                 }
+                true
             }
+        };
+
+        if has_timed_out {
+            let (caller, answer) = oneshot::channel();
+            producer.change(|state| state.request_lookup(key, caller));
+            self.checks.push(answer);
         }
         true
     }

@@ -2,6 +2,8 @@
 //!
 //! The [`ledger`] checks the invariants that [`super`] lists. Set `PRODUCER_SEEDS=100..200` to run
 //! other seeds.
+//!
+//! Every lookup gets a response, and any number of them can run at once.
 
 mod client;
 mod cluster;

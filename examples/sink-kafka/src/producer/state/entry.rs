@@ -57,7 +57,7 @@ impl<C: ProducerClient> State<C> {
     /// Ends a record's wait at its deadline. If it has not entered, its caller gets an error.
     pub(in crate::producer) fn expire(&mut self, key: TopicKey, number: Option<u64>, now: Instant) {
         let Some(number) = number.filter(|it| self.topic(key).waiting.contains_key(it)) else {
-            self.leave_expired(key);
+            self.leave_expired(key, now);
             self.topic(key).found = None;
             return self.join_line(key);
         };

@@ -50,8 +50,8 @@ pub(super) struct Topic<C> {
     /// The turn of each partition that further records can join, until its first report.
     pub(super) turns: BTreeMap<u32, Turn>,
     pub(super) groups: Groups<C>,
-    /// The number of its sinks that are draining.
-    pub(super) drains: usize,
+    /// The time until which one of its sinks counts as draining.
+    pub(super) draining_until: Option<Instant>,
 }
 
 impl<C: ProducerClient> Topic<C> {
@@ -66,7 +66,7 @@ impl<C: ProducerClient> Topic<C> {
             rank: None,
             turns: BTreeMap::new(),
             groups: Groups::new(leftovers),
-            drains: 0,
+            draining_until: None,
         }
     }
 
