@@ -200,8 +200,11 @@ class NatsCluster(Cluster):
 
     async def _check_settled(self, queue: str) -> None:
         async with self._jetstream() as jetstream:
-            consumer = await jetstream.consumer_info(queue, GROUP)
-        if consumer.num_pending or consumer.num_ack_pending:
+            last = (await jetstream.stream_info(queue)).state.last_seq
+            floor = (await jetstream.consumer_info(queue, GROUP)).ack_floor
+
+        # The pending counts would not do, because a new consumer can report none.
+        if floor is None or floor.stream_seq < last:
             raise NotReadyError(f"{queue} has unsettled messages")
 
     async def _read(self, queue: str) -> list[bytes]:
