@@ -283,6 +283,14 @@ async def check_consumer(
     await require_paid(customers, gzip=100, large_gzip=100, forged=0, backfill=100)
     await rig.wait_for_log(recipe, f"discarded hook {forged}")
 
+    # One event for two tenants, of which one receives it twice.
+    await customers.add("copies")
+    for tenant in ["acme", "globex", "acme"]:
+        copy = inline_message(event("copies"), "ok") | {"tenant_id": tenant}
+        rig.aws.sqs.send_message(QueueUrl=queue_url, MessageBody=json.dumps(copy))
+    await rig.aws.wait_for_messages(queue_url, 0)
+    await require_paid(customers, copies=200)
+
     # These stay in the queue.
     bomb = gzip.compress(event("forged", padding=25_000_000))
     untyped = inline_message(event("forged"), "ok")
