@@ -10,6 +10,15 @@ use rdkafka::metadata::Metadata;
 
 use crate::errors;
 
+/// Keeps OpenSSL from freeing its state when the process exits. It must precede the first client.
+///
+/// Every thread of librdkafka uses OpenSSL for random numbers, even without TLS. Such threads can still
+/// be running at the exit, and would then corrupt the heap.
+pub(crate) fn keep_openssl_at_exit() {
+    #[cfg(feature = "full")]
+    openssl_sys::init();
+}
+
 /// Wraps a librdkafka client so that it is dropped on a separate thread. Dropping a client blocks
 /// until its threads and connections have closed, which would stall an async task.
 pub(crate) struct Client<T: Send + 'static>(Option<T>);

@@ -48,6 +48,8 @@ macro_rules! options_with_client {
                 services: &HostServices,
                 problems: &mut Problems,
             ) -> TopicClient {
+                crate::client::keep_openssl_at_exit();
+
                 let properties = std::mem::take(&mut self.properties);
                 TopicClient {
                     brokers: brokers(self.brokers.take(), problems),

@@ -50,6 +50,9 @@ fn registry_case(id: &str) -> ExtraCase {
 }
 
 fn main() -> ExitCode {
+    // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
+    openssl_sys::init();
+
     let adapter = Mocked {
         has_registry_mode: sized(false, true),
     };

@@ -108,6 +108,9 @@ fn of_source() -> Profile {
 }
 
 fn main() -> ExitCode {
+    // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
+    openssl_sys::init();
+
     let topics = Topics::at(std::env::var("KAFKA_BROKERS").unwrap_or_default());
     let adapter = Live {
         topics: Arc::clone(&topics),

@@ -26,6 +26,8 @@ impl Cluster {
     }
 
     pub(crate) fn with_brokers(brokers: i32, partitions: i32) -> Self {
+        // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
+        openssl_sys::init();
         let mock = MockCluster::new(brokers).unwrap();
         mock.create_topic(TOPIC, partitions, 1).unwrap();
         Self { mock }

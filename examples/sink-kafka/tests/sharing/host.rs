@@ -32,6 +32,8 @@ impl Host {
         static ALONE: Mutex<()> = Mutex::const_new(());
         let alone = ALONE.lock().await;
 
+        // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
+        openssl_sys::init();
         let mock = MockCluster::new(1).unwrap();
         options["brokers"] = json!([mock.bootstrap_servers()]);
         Self {
