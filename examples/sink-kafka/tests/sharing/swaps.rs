@@ -99,13 +99,13 @@ async fn a_route_swap_holds_back_the_new_sink_while_it_waits_for_another_key() {
     let named = NamedSink::new("main", BuiltSink::new(Arc::<KafkaSink>::clone(&old)));
     let routes =
         TenantRoutes::new(RouteTable::new().with_source("shop", [named], Default::default()));
-    let (hook, key) = (envelope(), |key| {
-        DeliveryContext::direct().with_ordering_key(key)
-    });
-    let (stalled, brief) = (key("d"), key("e").with_deadline(after(500)));
+    let hook = envelope().with_tenant("acme");
+    let key = |key| DeliveryContext::direct().with_ordering_key(key);
+    // The keys `acme/shop` and `d` select the first partition, and `a` selects the second.
+    let brief = key("d").with_deadline(after(500));
 
     // The swap waits for this delivery before it drains the old sink.
-    let mut routed = pin!(routes.deliver(&hook, &stalled));
+    let mut routed = pin!(routes.deliver(&hook));
     assert!((&mut routed).now_or_never().is_none());
     let expired = old.deliver(&hook, &brief).await.unwrap_err();
     assert_eq!(expired.outcome(), Outcome::Unknown);
