@@ -59,7 +59,8 @@
 //! - `:retry:COUNT:DIGEST` is added to the copy that a consumer writes for a retry.
 //! - `:sink:DIGEST` is added if two sinks of the route use the same FIFO queue, or are both NATS
 //!   sinks. It is also added if the delivery comes from `replay --to`, or has moved from another
-//!   destination or from a sink that only some nodes had during a rollout.
+//!   destination or from a sink that only some nodes had during a rollout. A `Sender` adds it
+//!   to a caller's envelope that has a tenant.
 //!
 //! If the result exceeds 128 characters, a single `:sink:DIGEST` replaces all the suffixes.
 //!

@@ -26,7 +26,7 @@
 //! 4. **No topic starves.** Under overload, each topic still has records confirmed. A topic that is
 //!    deleted and created again recovers.
 //! 5. **One sink's failures stop no other sink.** Without overload, a send to a healthy partition
-//!    succeeds. The exceptions are the wait that rule 3 requires, and a fatal error of the client.
+//!    succeeds. The exceptions are the wait that invariant 3 requires, and a fatal error of the client.
 
 mod backlog;
 mod client;

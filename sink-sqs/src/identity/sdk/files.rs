@@ -20,8 +20,8 @@ fn paths() -> [String; 2] {
 pub(super) fn syntax_advice() -> String {
     let [config, credentials] = paths().map(|path| shown(&path, MAX_SHOWN_PATH));
     format!(
-        "check {config} and {credentials} for an indented key, a byte order mark, or `key: value` \
-         instead of `key = value`"
+        "check {config} and {credentials} for a missing or malformed section name, an indented \
+         key, a byte order mark, or `key: value` instead of `key = value`"
     )
 }
 
