@@ -51,6 +51,7 @@ pub struct HostServices {
     clock: Arc<dyn Clock>,
     entropy: Arc<Mutex<fastrand::Rng>>,
     environment: Arc<Environment>,
+    file_limit: Option<NonZeroUsize>,
     pool: Arc<Pool>,
     threads: Arc<SharedThreads>,
     lease: Arc<Mutex<Option<Lease>>>,
@@ -71,6 +72,7 @@ pub trait Extension: Any + Send + Sync {}
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServicesId {
     parts: [usize; 7],
+    file_limit: Option<NonZeroUsize>,
     sink_concurrency: NonZeroUsize,
     adaptive_concurrency: bool,
     is_concurrency_explicit: bool,
@@ -100,6 +102,7 @@ impl HostServices {
             clock: Arc::new(SystemClock),
             entropy: Arc::new(Mutex::new(fastrand::Rng::new())),
             environment: Arc::new(|name| std::env::var(name).ok()),
+            file_limit: None,
             pool: Arc::default(),
             threads: Arc::default(),
             lease: Arc::default(),
@@ -174,6 +177,15 @@ impl HostServices {
         environment: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
         self.environment = Arc::new(environment);
+        self
+    }
+
+    /// Replaces the process's limit as the value of [`file_limit`](Self::file_limit).
+    ///
+    /// Use it in tests, and in a process that needs most of its files for other work.
+    #[must_use]
+    pub fn with_file_limit(mut self, files: NonZeroUsize) -> Self {
+        self.file_limit = Some(files);
         self
     }
 
@@ -276,6 +288,16 @@ impl HostServices {
         (self.environment)(name).filter(|value| !value.trim().is_empty())
     }
 
+    /// Returns the number of files, including sockets, that the process may have open.
+    ///
+    /// This is the current soft limit, or `usize::MAX` if there is none. All sinks and the rest of
+    /// the program share it, so a plugin should keep only a fraction of it open.
+    #[must_use]
+    pub fn file_limit(&self) -> usize {
+        self.file_limit
+            .map_or_else(process_file_limit, NonZeroUsize::get)
+    }
+
     /// Returns a fingerprint that changes when the system's root certificate files change, without
     /// reading them.
     ///
@@ -374,6 +396,7 @@ impl HostServices {
             clock,
             entropy,
             environment,
+            file_limit,
             pool,
             restrictions,
             extensions,
@@ -391,6 +414,7 @@ impl HostServices {
                 address(pool),
                 address(extensions),
             ],
+            file_limit: *file_limit,
             sink_concurrency: *sink_concurrency,
             adaptive_concurrency: *adaptive_concurrency,
             is_concurrency_explicit: *is_concurrency_explicit,
@@ -418,6 +442,19 @@ impl HostServices {
         // panic could break.
         draw(&mut self.entropy.lock().unwrap_or_else(PoisonError::into_inner))
     }
+}
+
+#[cfg(unix)]
+fn process_file_limit() -> usize {
+    use rustix::process::{Resource, getrlimit};
+
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX))
+}
+
+#[cfg(not(unix))]
+fn process_file_limit() -> usize {
+    usize::MAX
 }
 
 impl fmt::Debug for HostServices {
