@@ -25,10 +25,17 @@
 //!
 //! ### Shared producers
 //!
-//! Sinks of one `HostServices` share up to eight producers if they have the same `brokers`,
+//! Sinks of one `HostServices` share a set of producers if they have the same `brokers`,
 //! `properties`, `timeout_ms` and `max_message_bytes`, and if the files that their properties name had
-//! the same contents when they were built. Up to eight topics each have their own producer.
-//! Records that are resent singly after a rejection use a second set of up to eight producers.
+//! the same contents when they were built. Records that are resent singly after a rejection use a
+//! second set.
+//!
+//! The size of a set grows with the [limit of open files](dispatch_api::HostServices::file_limit),
+//! from eight producers with 1,024 files to 32 with 8,192 or more. Raise the limit before you build
+//! the sinks. Topics share a producer only if there are more topics than producers.
+//!
+//! More producers serve more busy topics on a distant or slow broker. If a broker cannot keep up,
+//! most sends to its partitions can fail with a transient error, often with an unknown outcome.
 //!
 //! The limits `queue.buffering.max.*` apply to each sink, and a drain waits only for the sink's own
 //! records. When a producer has more work than it can finish within `timeout_ms`, its topics take

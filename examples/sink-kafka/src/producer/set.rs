@@ -12,17 +12,26 @@ use super::settings::Settings;
 use super::shared::SharedProducer;
 use super::topic_key::TopicKey;
 
-/// The most producers for one set of settings. A producer has five requests in flight for each
-/// broker, and a request carries one partition, so a single one would be slow on many topics. Each
-/// costs a thread and three files for every broker.
-const MAX_PRODUCERS: usize = 8;
+/// A request carries one partition, and a broker serves a connection's requests one at a time, so
+/// fewer producers would be slow on many topics.
+const MIN_PRODUCERS: usize = 8;
+
+/// Each producer costs a thread for every broker, however high the limit of open files is.
+const MAX_PRODUCERS: usize = 32;
+
+/// The part of the limit of open files that allows one producer. A producer needs three files for
+/// every broker, which leaves most of them to the rest of the program.
+const FILES_PER_PRODUCER: usize = 256;
+
+/// The most lookups that the producers of a set run at once. Each blocks a thread.
+const MAX_LOOKUPS: usize = 64;
 
 pub(crate) struct ProducerSet {
     settings: Arc<Settings>,
     /// The limits of each sink's queue.
     pub(super) limits: Size,
     services: HostServices,
-    producers: Mutex<[Weak<SharedProducer>; MAX_PRODUCERS]>,
+    producers: Mutex<Vec<Weak<SharedProducer>>>,
     memberships: Pool,
 }
 
@@ -39,11 +48,14 @@ impl ProducerSet {
     }
 
     fn new(mut settings: Settings, services: &HostServices) -> Self {
+        let producers = services.file_limit() / FILES_PER_PRODUCER;
+        let producers = producers.clamp(MIN_PRODUCERS, MAX_PRODUCERS);
+
         Self {
             limits: Size::take_limits(&mut settings.config),
             settings: Arc::new(settings),
             services: services.clone(),
-            producers: Mutex::default(),
+            producers: Mutex::new(vec![Weak::new(); producers]),
             memberships: Pool::default(),
         }
     }
@@ -60,13 +72,15 @@ impl ProducerSet {
 
     fn least_used(&self) -> Arc<SharedProducer> {
         let mut producers = lock(&self.producers);
+        let max_lookups = MAX_LOOKUPS / producers.len();
+
         let topics = |it: &Weak<SharedProducer>| it.upgrade().map_or(0, |it| it.state().topics());
         let least = producers.iter_mut().min_by_key(|it| topics(it));
         let least = least.expect("a set has several producers");
 
         least.upgrade().unwrap_or_else(|| {
             let thread = self.services.shared_thread();
-            let producer = SharedProducer::new(Arc::clone(&self.settings), thread);
+            let producer = SharedProducer::new(Arc::clone(&self.settings), max_lookups, thread);
             *least = Arc::downgrade(&producer);
             producer
         })

@@ -18,11 +18,10 @@ use super::state::{Lookup, Next, State};
 use crate::client::HandshakeErrors;
 use crate::errors;
 
-/// The most lookups that one producer runs at once. Each blocks a thread.
-const MAX_LOOKUPS: usize = 8;
-
 pub(super) struct SharedProducer {
     settings: Arc<Settings>,
+    /// This producer's share of the lookups that its set runs at once.
+    max_lookups: usize,
     state: Mutex<State<NativeProducer>>,
     /// Shared by successive clients, because they all use the same credentials.
     handshake_errors: HandshakeErrors,
@@ -33,7 +32,11 @@ pub(super) struct SharedProducer {
 }
 
 impl SharedProducer {
-    pub(super) fn new(settings: Arc<Settings>, thread: Arc<RuntimeThread>) -> Arc<Self> {
+    pub(super) fn new(
+        settings: Arc<Settings>,
+        max_lookups: usize,
+        thread: Arc<RuntimeThread>,
+    ) -> Arc<Self> {
         let handshake_errors = HandshakeErrors::default();
         let state = State::new(
             settings.timeout,
@@ -44,6 +47,7 @@ impl SharedProducer {
         Arc::new(Self {
             state: Mutex::new(state),
             settings,
+            max_lookups,
             handshake_errors,
             thread,
             task: Mutex::default(),
@@ -136,7 +140,7 @@ async fn run(owner: Weak<SharedProducer>, wake: Arc<Notify>) {
 
     while let Some(producer) = owner.upgrade() {
         let next = producer.state().advance(Instant::now(), &mut queued);
-        while running.len() < MAX_LOOKUPS
+        while running.len() < producer.max_lookups
             && let Some(lookup) = queued.pop_front()
         {
             let (owner, timeout) = (Weak::clone(&owner), producer.settings.timeout);

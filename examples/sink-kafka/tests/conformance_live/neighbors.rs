@@ -2,6 +2,7 @@
 //! that is deleted and created again. The mock cluster can do neither for a single topic.
 
 use std::cell::Cell;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,10 @@ use crate::topic::{TIMEOUT, Topic};
 use crate::topics::Topics;
 use crate::wait::eventually;
 
-/// As many as there are producers, so that each further topic shares one.
+/// The usual limit of open files.
+const FILES: NonZeroUsize = NonZeroUsize::new(1_024).unwrap();
+
+/// As many as there are producers with [`FILES`], so that each further topic shares one.
 const NEIGHBORS: usize = 8;
 
 pub(crate) fn trial(topics: &Arc<Topics>) -> Trial {
@@ -59,7 +63,7 @@ impl Tenant {
 
 #[tokio::main(worker_threads = 2)]
 async fn run(topics: &Arc<Topics>) {
-    let services = HostServices::for_application();
+    let services = HostServices::for_application().with_file_limit(FILES);
     let neighbors = join_all((0..NEIGHBORS).map(|_| Tenant::new(topics, &services, &[]))).await;
     let limited = Tenant::new(topics, &services, &[("max.message.bytes", "2000")]).await;
     let deleted = Tenant::new(topics, &services, &[]).await;

@@ -1,5 +1,6 @@
 //! A mock cluster, and sinks that are built with the same services.
 
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,7 +14,10 @@ use sink_kafka::KafkaSink;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// The number of producers for one set of settings.
+/// The usual limit of open files.
+const FILES: usize = 1_024;
+
+/// The number of producers for one set of settings, with [`FILES`].
 pub(crate) const PRODUCERS: usize = 8;
 
 pub(crate) type Mock = MockCluster<'static, DefaultProducerContext>;
@@ -28,7 +32,11 @@ pub(crate) struct Host {
 
 impl Host {
     /// Waits for the other tests, and starts a cluster of one broker.
-    pub(crate) async fn start(mut options: Value) -> Self {
+    pub(crate) async fn start(options: Value) -> Self {
+        Self::with_file_limit(FILES, options).await
+    }
+
+    pub(crate) async fn with_file_limit(files: usize, mut options: Value) -> Self {
         static ALONE: Mutex<()> = Mutex::const_new(());
         let alone = ALONE.lock().await;
 
@@ -36,9 +44,10 @@ impl Host {
         openssl_sys::init();
         let mock = MockCluster::new(1).unwrap();
         options["brokers"] = json!([mock.bootstrap_servers()]);
+        let files = NonZeroUsize::new(files).unwrap();
         Self {
             mock,
-            services: HostServices::for_application(),
+            services: HostServices::for_application().with_file_limit(files),
             options,
             _alone: alone,
         }

@@ -55,6 +55,18 @@ async fn producers_do_not_grow_with_the_topics_and_end_with_the_last_sink() {
 }
 
 #[tokio::test]
+async fn a_set_has_a_producer_for_each_256_files_but_at_least_8_and_at_most_32() {
+    for (files, producers) in [(256, 8), (2_303, 8), (2_304, 9), (usize::MAX, 32)] {
+        let host = Host::with_file_limit(files, json!({"timeout_ms": 20_000})).await;
+        until_producers(0).await;
+
+        let sinks = host.tenants("tenant", 0..40).await;
+        join_all(sinks.iter().map(store)).await;
+        until_producers(producers).await;
+    }
+}
+
+#[tokio::test]
 async fn sinks_with_different_credentials_never_share_a_producer() {
     let host = Host::start(json!({"timeout_ms": 20_000})).await;
     host.mock.create_topic("hooks", 1, 1).unwrap();
