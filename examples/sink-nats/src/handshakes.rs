@@ -13,44 +13,30 @@ use std::time::Duration;
 use async_nats::{Client, ConnectOptions, ReconnectToServer, ServerAddr};
 use dispatch_api::SinkError;
 use dispatch_api::plugin::{HostServices, Pool, RuntimeThread};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::errors;
+use crate::turns::Turns;
 
 const THREAD: &str = "nats-handshakes";
-
-/// The maximum number of handshakes in progress with one server. In a larger burst they would delay
-/// each other until all time out, and each could start a thread for its name lookup.
-const MAX_HANDSHAKES: usize = 32;
 
 /// DNS cannot encode a name of this length, so resolving it fails without a query.
 const UNRESOLVABLE_LENGTH: usize = 300;
 
-/// The handshakes of a host's links with one server.
+/// The handshakes of one link with one server.
 pub(crate) struct Handshakes {
     /// Finds the host's handshake thread, which exists only while it is in use. The host's own pool
     /// would not do, because building a sink can hold its lock.
     threads: Arc<Pool>,
-    turns: Semaphore,
+    pub(crate) turns: Turns,
 }
 
 impl Handshakes {
-    pub(crate) fn shared(server: &ServerAddr, services: &HostServices) -> Arc<Self> {
-        let pool = services.pool();
+    pub(crate) fn new(server: &ServerAddr, services: &HostServices) -> Self {
         let make = || Ok::<_, Infallible>(Pool::default());
-        let Ok(threads) = pool.get_or_try_create(THREAD, make);
+        let Ok(threads) = services.pool().get_or_try_create(THREAD, make);
 
-        let key = format!("{}:{}", server.host(), server.port());
-        let turns = Semaphore::new(MAX_HANDSHAKES);
-        let make = || Ok::<_, Infallible>(Self { threads, turns });
-        let Ok(handshakes) = pool.get_or_try_create(&key, make);
-        handshakes
-    }
-
-    /// Waits until another handshake may begin. The turn ends when the result is dropped.
-    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        // The semaphore is never closed.
-        self.turns.acquire().await.ok()
+        let turns = Turns::new(server, services);
+        Self { threads, turns }
     }
 
     /// Connects a client that never reconnects, and whose socket and tasks belong to `home`. It

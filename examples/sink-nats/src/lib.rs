@@ -120,6 +120,9 @@
 //! sinks and subscriptions work on any Tokio runtime. Each connection needs one open file. It closes
 //! with its last sink or source, or about 30 seconds later if the server has stopped reading.
 //!
+//! Users whose logins keep timing out delay the connections of other users only until each has
+//! failed once. They are then retried a few at a time, so many of them can need some time to recover.
+//!
 //! The plugin replaces a connection when the server has been silent for the longest timeout among
 //! its requests, and for at least 2 seconds. The other requests in flight then fail with
 //! `ConnectionLost`, although their messages may be stored. On an idle connection, the plugin
@@ -181,6 +184,7 @@ mod source;
 mod stream;
 mod stream_info;
 mod subject;
+mod turns;
 
 use dispatch_api::consume::SourcePlugin;
 use dispatch_api::plugin::SinkPlugin;

@@ -119,7 +119,7 @@ async fn ends_on_data(
 
     let (data, to_send) = mpsc::channel();
     std::thread::spawn(move || serve(&listener, tls, &to_send));
-    let handshakes = Handshakes::shared(&config.servers[0], &services);
+    let handshakes = Handshakes::new(&config.servers[0], &services);
     let opening = Connection::open(&config.servers[0], &config, &handshakes, &home);
     let connection = opening.await.unwrap();
 
