@@ -40,7 +40,7 @@
 //! | `UnexpectedReply` | transient | Another subscriber responds on the subject. The outcome is unknown. |
 //! | `Timeout` | transient | The stream did not acknowledge the message in time. The outcome is unknown. |
 //! | `ConnectionLost` | transient | The connection closed. The outcome is unknown if the message had been sent. |
-//! | `ConnectFailed` | transient | Check `servers`, the network and the server's certificate. |
+//! | `ConnectFailed` | transient | Check `servers`, the network and the server's certificate, or the file that the error names. |
 //! | `DeadlinePassed` | transient | The deadline passed before the message was sent. |
 //! | `SinkClosed` | transient | The sink has been drained. Deliver to its replacement. |
 //!
@@ -121,7 +121,11 @@
 //! with its last sink or source, or about 30 seconds later if the server has stopped reading.
 //!
 //! Users whose logins keep timing out delay the connections of other users only until each has
-//! failed once. They are then retried a few at a time, so many of them can need some time to recover.
+//! timed out once. They are then retried a few at a time, so hundreds of them can need many seconds
+//! to reconnect after the server recovers.
+//!
+//! Each new connection reads `credentials_file` and `tls.root_certificates` again. If one of these
+//! files hangs, its sinks and sources cannot connect until the read returns or the file is replaced.
 //!
 //! The plugin replaces a connection when the server has been silent for the longest timeout among
 //! its requests, and for at least 2 seconds. The other requests in flight then fail with
@@ -172,6 +176,7 @@ mod compat;
 mod connection;
 mod credentials;
 mod errors;
+mod files;
 mod handshakes;
 mod inbox;
 mod link;

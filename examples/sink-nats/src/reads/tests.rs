@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::CHECK_INTERVAL;
 use crate::connection::{Connection, Failure};
 use crate::credentials::Credentials;
+use crate::files::Files;
 use crate::handshakes::Handshakes;
 use crate::options::ConnectionConfig;
 use crate::outgoing::Outgoing;
@@ -119,8 +120,9 @@ async fn ends_on_data(
 
     let (data, to_send) = mpsc::channel();
     std::thread::spawn(move || serve(&listener, tls, &to_send));
+    let files = Files::default();
     let handshakes = Handshakes::new(&config.servers[0], &services);
-    let opening = Connection::open(&config.servers[0], &config, &handshakes, &home);
+    let opening = Connection::open(&config.servers[0], &config, &files, &handshakes, &home);
     let connection = opening.await.unwrap();
 
     let request = Outgoing::new("pull", String::new());

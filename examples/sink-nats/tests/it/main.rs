@@ -17,6 +17,8 @@ mod consuming;
 mod fake;
 mod fan_out;
 mod handlers;
+#[cfg(target_os = "linux")]
+mod hanging_files;
 mod headers;
 mod interruptions;
 mod lost_pulls;
