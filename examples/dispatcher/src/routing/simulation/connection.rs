@@ -43,6 +43,7 @@ pub(super) struct Connection {
 pub(super) struct Session {
     pub(super) partitioned_until: Time,
     pub(super) frozen_until: Time,
+    pub(super) building_until: Time,
     /// When it last read a page of a backlog.
     page_read_at: Time,
     /// The indexes of the loads that the node has or is applying.

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::destination::describe;
 use super::history::{
-    Accepted, Deletion, History, Lane, Line, NodeId, Request, Reroute, RerouteEnd, Sighting, Span,
-    Version, Vote,
+    Accepted, Deletion, History, Lane, Line, NodeId, Request, Reroute, RerouteEnd, Secret,
+    Sighting, Span, Version, Vote,
 };
 use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time, followed_tenant};
 use super::scenario::DESTINATIONS;
@@ -83,6 +83,13 @@ pub(super) struct Spec {
     pub(super) revision: i64,
 }
 
+/// A row of `config_log`.
+pub(super) struct ConfigChange {
+    pub(super) tenant: Name,
+    /// Absent if the tenant itself has changed.
+    source: Option<Name>,
+}
+
 /// A value with the epoch that wrote it.
 struct Written<T> {
     epoch: i64,
@@ -104,9 +111,10 @@ pub(super) struct Database {
     pub(super) leases: BTreeMap<i64, Time>,
     pub(super) presences: BTreeMap<NodeId, Seen>,
     pub(super) specs: BTreeMap<Name, Spec>,
-    pub(super) followers: BTreeSet<Name>,
-    /// The tenant that each revision changed.
-    pub(super) config_log: Vec<Name>,
+    /// The API-managed sources, each with the index of its secret.
+    pub(super) followers: BTreeMap<Name, usize>,
+    /// Revision 1 is the first entry.
+    pub(super) config_log: Vec<ConfigChange>,
     pub(super) epoch: Epoch,
     author: Author,
     /// As JSON, so that they lose what a real store loses.
@@ -139,7 +147,7 @@ impl Database {
             lanes: LaneTables::default(),
             leases: BTreeMap::new(),
             presences: BTreeMap::new(),
-            followers: BTreeSet::new(),
+            followers: BTreeMap::new(),
             specs: BTreeMap::new(),
             config_log: Vec::new(),
             epoch: Epoch::default(),
@@ -414,27 +422,52 @@ impl Database {
         self.config_log.len() as i64
     }
 
+    fn log_change(&mut self, tenant: Name, source: Option<Name>) {
+        self.config_log.push(ConfigChange { tenant, source });
+    }
+
     pub(super) fn put_tenant(&mut self, tenant: Name, sinks: Tenant<Entry>) {
-        self.config_log.push(tenant);
+        self.log_change(tenant, None);
         let revision = self.revision();
         self.log(None, format!("revision {revision}: {tenant} is {sinks:?}"));
         self.specs.insert(tenant, Spec { sinks, revision });
     }
 
+    /// Stores a source with a new secret.
     pub(super) fn put_follower(&mut self, source: Name) {
-        self.config_log.extend(followed_tenant(source));
-        self.log(
-            None,
-            format!("revision {}: {source} exists", self.revision()),
-        );
-        self.followers.insert(source);
+        self.remove_follower(source);
+        let (secret, revision) = (self.history.secrets.len(), self.revision());
+        self.history.secrets.push(Secret {
+            source,
+            span: Span::since(self.now()),
+            ended_in: None,
+        });
+        self.followers.insert(source, secret);
+        let text = format!("revision {revision}: {source} has secret {secret}");
+        self.log(None, text);
+    }
+
+    fn remove_follower(&mut self, source: Name) {
+        let tenant = followed_tenant(source).expect("the id names the tenant");
+        self.log_change(tenant, Some(source));
+        if let Some(secret) = self.followers.remove(source) {
+            self.history.secrets[secret].span.until = self.now();
+        }
     }
 
     pub(super) fn delete_tenant(&mut self, tenant: Name) {
         if self.specs.remove(tenant).is_some() {
-            self.followers
-                .retain(|it| followed_tenant(it) != Some(tenant));
-            self.config_log.push(tenant);
+            let is_own = |source: Name| followed_tenant(source) == Some(tenant);
+            if let Some(source) = self.followers.keys().copied().find(|it| is_own(it)) {
+                self.remove_follower(source);
+            }
+            self.log_change(tenant, None);
+
+            let revision = self.revision();
+            let secrets = self.history.secrets.iter_mut();
+            for secret in secrets.filter(|it| is_own(it.source)) {
+                secret.ended_in.get_or_insert(revision);
+            }
         }
         self.end_tenant(tenant);
     }

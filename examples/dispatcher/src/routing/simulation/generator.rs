@@ -23,6 +23,9 @@ impl Scenario {
         if seed % 2 == 1 {
             scenario.add_followers();
         }
+        if seed % 4 == 1 {
+            scenario.add_reuse();
+        }
         scenario
     }
 

@@ -50,6 +50,9 @@ pub(super) struct History {
     /// When these nodes were killed.
     pub(super) crashes: BTreeMap<NodeId, Time>,
     pub(super) deletions: Vec<Deletion>,
+    pub(super) secrets: Vec<Secret>,
+    /// The signed requests that got 401 or 404.
+    pub(super) rejections: Vec<Rejection>,
     /// The times in which something could not deliver.
     pub(super) faults: Vec<Fault>,
     /// The tenants that the admin API has in the end.
@@ -100,6 +103,26 @@ pub(super) struct Request {
     pub(super) arrived_at: Time,
     /// The index of the load that was in effect when the node chose its lanes.
     pub(super) load: Option<usize>,
+    /// The index of the secret that signed it. The sources of the file verify nothing.
+    pub(super) secret: Option<usize>,
+}
+
+/// A secret of an API-managed source.
+#[derive(Debug)]
+pub(super) struct Secret {
+    pub(super) source: Name,
+    /// The time in which the store had it.
+    pub(super) span: Span,
+    /// The revision that deleted its tenant.
+    pub(super) ended_in: Option<i64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Rejection {
+    /// From the request to its response.
+    pub(super) span: Span,
+    /// The index of the secret that signed it.
+    pub(super) secret: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -251,6 +274,8 @@ impl Counts {
         count("seeds", 1);
         count("steps", scenario.steps.len());
         count("rollouts", scenario.rollouts);
+        count("secrets", history.secrets.len());
+        count("rejected signatures", history.rejections.len());
         for hook in history.hooks.values() {
             count("hooks", 1);
             if followed_tenant(hook.hook.source).is_some() {

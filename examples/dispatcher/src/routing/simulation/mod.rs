@@ -9,7 +9,8 @@
 //!
 //! Scenarios include rollouts, canaries that restart or are corrected, API changes, scaling to
 //! zero, backlogs that move in many steps, and nodes that crash, freeze or lose the database.
-//! Odd seeds add sources that follow their tenant.
+//! Odd seeds add sources that follow their tenant and verify requests. Their secrets are rotated,
+//! and their tenant's name is reused.
 //!
 //! Pauses and preclaims are not simulated. A run reports what it skipped, and a failure prints its
 //! seed.
@@ -29,6 +30,7 @@ mod history;
 mod model;
 mod node;
 mod outbox;
+mod reuse;
 mod scenario;
 mod statements;
 mod world;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::connection::{Connection, NO_CONNECTION};
 use super::database::Spec;
 use super::destination::{Builder, envelope};
-use super::history::{Load, Request, Span};
+use super::history::{Load, Rejection, Request, Span};
 use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time, followed_tenant};
 use super::world::{PausedClock, World, millis, pause};
 use crate::model::{Cursor, NewHook, Revision, Selection};
@@ -41,7 +41,8 @@ struct Config {
     file: Arc<File>,
     sinks: Vec<NamedSink>,
     specs: BTreeMap<Name, Spec>,
-    followers: BTreeSet<Name>,
+    /// The API-managed sources, each with the index of its secret.
+    followers: BTreeMap<Name, usize>,
     revision: i64,
     /// The tenants as they were built, after their references followed renamed sinks. Absent if a
     /// reference has no sink.
@@ -51,6 +52,7 @@ struct Config {
 #[derive(Default)]
 struct Ingest {
     routes: Arc<Routes>,
+    secrets: BTreeMap<Name, usize>,
     /// A URL closes before its route goes.
     next: Option<Next>,
     load: Option<usize>,
@@ -75,7 +77,7 @@ impl Config {
             let sinks = entries.map(|entries| entries.iter().filter_map(sink).collect());
             routes.tenants.insert(tenant.into(), sinks);
         }
-        let followers = self.followers.iter().map(|&it| (it.into(), Vec::new()));
+        let followers = self.followers.keys().map(|&it| (it.into(), Vec::new()));
         routes.sources.extend(followers);
         routes
     }
@@ -250,7 +252,7 @@ impl Node {
         for tenant in config.specs.clone().into_keys() {
             table = self.build(config, tenant, table);
         }
-        let table = config.followers.iter().copied().fold(table, with_follower);
+        let table = config.followers.keys().copied().fold(table, with_follower);
         Change {
             routes: RouteChange::replace_all(file.complete(table)),
             file: Some(file),
@@ -272,9 +274,10 @@ impl Node {
             table = self.build(&mut config, tenant, table);
         }
         changed.retain(|it| !config.specs.contains_key(it) && !config.file.overrides(it));
-        let created = config.followers.difference(&applied.followers).copied();
-        let deleted = applied.followers.difference(&config.followers).copied();
-        let routes = RouteChange::set(created.fold(table, with_follower));
+        let (old, new) = (&applied.followers, &config.followers);
+        let stored = new.keys().copied().filter(|it| old.get(it) != new.get(it));
+        let deleted = old.keys().copied().filter(|it| !new.contains_key(it));
+        let routes = RouteChange::set(stored.fold(table, with_follower));
         let routes = deleted.fold(routes, RouteChange::without_source);
         let change = Change {
             routes: changed
@@ -318,12 +321,16 @@ impl Node {
         self.db.session().loads.push(load);
         Ingest {
             routes,
+            secrets: config.followers.clone(),
             next: None,
             load: Some(load),
         }
     }
 
     async fn apply(&self, applied: &mut Config, config: Config, change: &Change) -> Result<()> {
+        let built_at = self.db.session().building_until;
+        pause(built_at - self.db.world.now()).await;
+
         let next = self.begin_load(&config);
         lock(&self.ingest).next = Some(Next {
             routes: Arc::clone(&next.routes),
@@ -399,7 +406,7 @@ impl Node {
         let applied = &mut *self.applied.lock().await;
         self.catch_up(applied).await?;
         self.router().refresh().await?;
-        if applied.followers.contains(source)
+        if applied.followers.contains_key(source)
             || applied
                 .routes()
                 .own_sinks(tenant)
@@ -410,6 +417,16 @@ impl Node {
         }
 
         self.db.query(|db| db.put_follower(source)).await?;
+        self.catch_up(applied).await
+    }
+
+    pub(super) async fn rotate(&self, source: Name) -> Result<()> {
+        let applied = &mut *self.applied.lock().await;
+        let replace = self.db.query(|db| {
+            let exists = db.followers.contains_key(source);
+            exists.then(|| db.put_follower(source))
+        });
+        replace.await?.ok_or_else(rejected)?;
         self.catch_up(applied).await
     }
 
@@ -439,8 +456,16 @@ impl Node {
     }
 
     /// Handles a request to ingest.
-    pub(super) async fn accept(&self, hook: Hook) {
+    pub(super) async fn accept(&self, hook: Hook, secret: Option<usize>) {
         self.db.thaw().await;
+        let known = lock(&self.ingest).secrets.get(hook.source).copied();
+        if known != secret {
+            let span = Span::at(self.db.world.now());
+            let rejection = secret
+                .filter(|_| known.is_some())
+                .map(|secret| Rejection { span, secret });
+            return self.db.world.db().history.rejections.extend(rejection);
+        }
         let is_admitted = {
             let ingest = lock(&self.ingest);
             let next = ingest.next.iter().map(|next| &next.routes);
@@ -449,7 +474,7 @@ impl Node {
         };
         let skipped = match is_admitted {
             false => "hooks: the node lacks the source or tenant (404)",
-            true => match self.store(hook).await {
+            true => match self.store(hook, secret).await {
                 Ok(stored) => return self.db.wake(stored),
                 Err(StoreError::Unavailable(cause)) if *cause == *NO_CONNECTION => {
                     "hooks: the database is unreachable (503)"
@@ -469,7 +494,7 @@ impl Node {
         }
     }
 
-    async fn store(&self, hook: Hook) -> Result<Vec<Cursor>> {
+    async fn store(&self, hook: Hook, secret: Option<usize>) -> Result<Vec<Cursor>> {
         let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
         let arrived_at = self.db.world.now();
         let routed = routes.route(&envelope, &[]).ok_or_else(rejected)?;
@@ -483,6 +508,7 @@ impl Node {
                 node: self.db.node,
                 arrived_at,
                 load: self.load_in_effect(),
+                secret,
             };
             self.db.query(move |db| {
                 if db.is_outdated(hook, placed.epoch()) {
@@ -500,7 +526,7 @@ fn empty_change(config: &Config) -> Change {
     let tenants = config.built.keys().map(|&it| RouteId::Tenant(it.into()));
     let sources = config
         .followers
-        .iter()
+        .keys()
         .map(|&it| RouteId::Source(it.into()));
     Change {
         managed: tenants.chain(sources).collect(),

@@ -28,6 +28,11 @@ pub(super) enum Action {
         slot: Slot,
         source: Name,
     },
+    /// Replaces the secret of such a source.
+    Rotate {
+        slot: Slot,
+        source: Name,
+    },
     ReplayDeadLetters,
     Reload {
         slot: Slot,
@@ -50,6 +55,11 @@ pub(super) enum Action {
     },
     /// The node's requests and queries stop, and continue afterwards.
     Freeze {
+        slot: Slot,
+        lasts: Time,
+    },
+    /// The node is slow to build the next configuration that it reads, but keeps serving.
+    SlowBuild {
         slot: Slot,
         lasts: Time,
     },

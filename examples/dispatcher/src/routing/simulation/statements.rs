@@ -258,7 +258,7 @@ impl Database {
         let Lane { sink, tenant } = &read.start.cursor.lane;
         let unapplied = revision.map_or(&[][..], |it| &self.config_log[it as usize..]);
         let mut moving = self.transfers.iter().map(|open| &open.transfer);
-        unapplied.iter().any(|it| **it == **tenant)
+        unapplied.iter().any(|it| *it.tenant == **tenant)
             || self.has_earlier_lane(read)
             || moving.any(|transfer| {
                 let from = &transfer.from;

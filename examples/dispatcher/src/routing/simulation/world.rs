@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::database::Database;
 use super::destination::envelope;
 use super::history::{Fault, History, Span, Stuck};
-use super::model::{Entry, File, Hook, KINDS, Order, Sink, Time, followed_tenant};
+use super::model::{Entry, File, Hook, KINDS, Name, Order, Sink, Time, followed_tenant};
 use super::node::Node;
 use super::scenario::{Action, Scenario, Slot, Traffic};
 use crate::model::{SinkId, Target};
@@ -79,6 +79,15 @@ impl World {
 
     pub(super) fn skip(&self, reason: &'static str) {
         self.db().history.skips.add(reason);
+    }
+
+    /// The secret with which a provider signs a request: the latest of the source, or the one before.
+    fn sign(&self, source: Name) -> Option<usize> {
+        let db = self.db();
+        let secrets = db.history.secrets.iter().enumerate().rev();
+        let own = secrets.filter(|(_, secret)| secret.source == source);
+        let recent = Vec::from_iter(own.map(|(index, _)| index).take(2));
+        lock(&self.rng).choice(recent)
     }
 
     /// Records a fault that begins now, and returns its end.
@@ -248,6 +257,9 @@ impl Cluster {
                     |node| async move { node.create_follower(source).await },
                 );
             }
+            Action::Rotate { slot, source } => {
+                self.request(slot, |node| async move { node.rotate(source).await });
+            }
             Action::ReplayDeadLetters => world.db().replay_dead_letters(),
             Action::Reload { slot, file } => {
                 let file = self.file(file);
@@ -291,6 +303,13 @@ impl Cluster {
                 Some(node) => {
                     let until = world.fault(lasts, None);
                     node.db.session().frozen_until = until;
+                }
+                None => world.skip(NO_NODE),
+            },
+            Action::SlowBuild { slot, lasts } => match self.accepting(slot) {
+                Some(node) => {
+                    let until = world.fault(lasts, None);
+                    node.db.session().building_until = until;
                 }
                 None => world.skip(NO_NODE),
             },
@@ -359,7 +378,8 @@ impl Cluster {
             };
             if !traffic.is_enqueued {
                 let slot = self.accepting(slot).map_or(0, |_| slot);
-                if !self.run_on(slot, |node| async move { node.accept(hook).await }) {
+                let secret = self.world.sign(hook.source);
+                if !self.run_on(slot, |node| async move { node.accept(hook, secret).await }) {
                     self.world.skip("hooks: no node accepts requests");
                 }
             } else if self.world.now() >= self.world.outage_end() {
@@ -426,7 +446,7 @@ impl Cluster {
     /// The hooks of a source whose tenant has no sinks would stay pending.
     async fn give_sinks_to_followers(&self, node: &Node) {
         let followers = self.world.db().followers.clone();
-        for tenant in followers.into_iter().filter_map(followed_tenant) {
+        for tenant in followers.into_keys().filter_map(followed_tenant) {
             // A deletion that is still in progress rejects the change.
             while !self.has_sinks_in_the_end(tenant) {
                 let sink = Entry::Inline(Sink {
@@ -469,7 +489,7 @@ impl Cluster {
             text: format!("{open:?}"),
         });
         db.history.stuck = deliveries.chain(transfers).collect();
-        db.history.followers.clone_from(&db.followers);
+        db.history.followers = db.followers.keys().copied().collect();
         let specs = db.specs.iter();
         db.history.specs = specs.map(|(&name, it)| (name, it.sinks.clone())).collect();
     }

@@ -2,11 +2,12 @@
 //!
 //! `versions` checks the routes that the store held against the files and the admin API. `hooks`
 //! and `order` then check what became of each hook against those routes, and `admission` when a node
-//! may decide about a hook that has no active sinks.
+//! may decide about a hook that has no active sinks. `secrets` checks which requests were accepted.
 
 mod admission;
 mod hooks;
 mod order;
+mod secrets;
 mod versions;
 
 use std::cell::RefCell;
@@ -68,6 +69,8 @@ pub(super) fn check(scenario: &Scenario, history: &History) -> Verdict {
     };
     let cases = history.hooks.iter();
     let cases = Vec::from_iter(cases.map(|(number, accepted)| Case::new(&run, *number, accepted)));
+    violations.extend(cases.iter().flat_map(secrets::check));
+    violations.extend(secrets::check_rejections(history));
     violations.extend(cases.iter().flat_map(hooks::check));
     violations.extend(cases.iter().flat_map(admission::check));
     violations.extend(order::check(&cases));
