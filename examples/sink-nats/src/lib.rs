@@ -121,8 +121,8 @@
 //! with its last sink or source, or about 30 seconds later if the server has stopped reading.
 //!
 //! Users whose logins keep timing out delay the connections of other users only until each has
-//! timed out once. They are then retried a few at a time, so hundreds of them can need many seconds
-//! to reconnect after the server recovers.
+//! timed out once. Hundreds of such users can need several seconds to reconnect after the server
+//! recovers.
 //!
 //! Each new connection reads `credentials_file` and `tls.root_certificates` again. If one of these
 //! files hangs, its sinks and sources cannot connect until the read returns or the file is replaced.

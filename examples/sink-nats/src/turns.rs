@@ -11,11 +11,11 @@ use tokio::time::{Instant, timeout};
 
 /// In a larger burst, handshakes would delay each other until all time out, and each could start a
 /// thread for its name lookup.
-const QUICK_TURNS: usize = 32;
+const MAX_TURNS: usize = 32;
 
-/// A server can take seconds to reject a login, so slow links would otherwise hold all turns. They
-/// get few, because an overloaded server makes every link slow.
-const SLOW_TURNS: usize = 4;
+/// A server can take seconds to reject a login, so slow links would otherwise hold all turns.
+/// With fewer, the links would reconnect slowly after an outage, which makes all of them slow.
+const MAX_SLOW_TURNS: usize = MAX_TURNS / 2;
 
 /// One link's access to the turns of one server.
 pub(crate) struct Turns {
@@ -24,7 +24,7 @@ pub(crate) struct Turns {
 }
 
 struct ServerTurns {
-    quick: Semaphore,
+    all: Semaphore,
     slow: Semaphore,
 }
 
@@ -40,8 +40,8 @@ impl Turns {
     pub(crate) fn new(server: &ServerAddr, services: &HostServices) -> Self {
         let make = || {
             Ok::<_, Infallible>(ServerTurns {
-                quick: Semaphore::new(QUICK_TURNS),
-                slow: Semaphore::new(SLOW_TURNS),
+                all: Semaphore::new(MAX_TURNS),
+                slow: Semaphore::new(MAX_SLOW_TURNS),
             })
         };
         let key = format!("{}:{}", server.host(), server.port());
@@ -58,19 +58,23 @@ impl Turns {
     /// The wait does not shorten the turn. In a burst, each handshake would otherwise begin just
     /// before its timeout, and none would finish.
     pub(crate) async fn take(&self, connect_timeout: Duration) -> Option<Turn<'_>> {
-        let turns = match *self.pace() {
-            Pace::Quick => &self.server.quick,
-            Pace::Slow => &self.server.slow,
-        };
+        let pace = *self.pace();
         // The semaphores are never closed.
-        let permit = timeout(connect_timeout, turns.acquire()).await.ok()?.ok()?;
+        let acquire = async {
+            let slow = match pace {
+                Pace::Quick => None,
+                Pace::Slow => self.server.slow.acquire().await.ok(),
+            };
+            [slow, self.server.all.acquire().await.ok()]
+        };
+        let permits = timeout(connect_timeout, acquire).await.ok()?;
 
         let now = Instant::now();
         Some(Turn {
             deadline: now + connect_timeout,
             slow_at: now + connect_timeout / 2,
             turns: self,
-            _permit: permit,
+            _permits: permits,
         })
     }
 
@@ -84,7 +88,7 @@ pub(crate) struct Turn<'a> {
     pub(crate) deadline: Instant,
     slow_at: Instant,
     turns: &'a Turns,
-    _permit: SemaphorePermit<'a>,
+    _permits: [Option<SemaphorePermit<'a>>; 2],
 }
 
 impl Turn<'_> {
@@ -171,10 +175,10 @@ mod tests {
         for (millis, is_finished, turns_afterwards) in [
             (999, true, 32),
             (999, false, 32),
-            (1_000, false, 4),
-            (10, false, 4),
+            (1_000, false, 16),
+            (10, false, 16),
             (10, true, 32),
-            (1_000, true, 4),
+            (1_000, true, 16),
         ] {
             for link in &links {
                 let turn = link.take(CONNECT_TIMEOUT).await.unwrap();
