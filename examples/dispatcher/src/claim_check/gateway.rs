@@ -76,7 +76,13 @@ async fn get_body(
     let body = async {
         caller.check(Rule::PerTenant(&[Scope::ClaimsRead]))?;
         caller.check_tenant(&tenant)?;
-        let readable_history = caller.view(Some(&tenant), &**gateway.store.router().state);
+
+        let router = gateway.store.router();
+        if caller.tenants().is_some() {
+            // Another node may just have given the name to a new tenant.
+            router.refresh_if_changed().await?;
+        }
+        let readable_history = caller.view(Some(&tenant), &**router.state);
         gateway.body(&tenant, &claim_id, readable_history).await
     };
     let response = body.await.into_response();

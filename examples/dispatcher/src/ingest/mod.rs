@@ -8,6 +8,7 @@
 mod admit;
 mod body;
 mod connection;
+mod current;
 mod draft;
 mod event;
 mod fuzz;

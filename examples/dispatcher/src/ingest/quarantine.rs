@@ -14,7 +14,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use serde::{Deserialize, Serialize};
 
-use super::admit::{holds_token, target_without_token};
+use super::admit::{Candidate, holds_token, target_without_token};
 use super::http::Deferral;
 use super::limiter::Rate;
 use super::meters::Outcome;
@@ -24,7 +24,7 @@ use super::source::Source;
 use super::sources::{Endpoint, NoEndpoint};
 use super::verify::{Reason, TokenDigest, Verifier};
 use crate::model::{
-    Filter, Lives as _, QuarantineEntry, QuarantineLimits, Quarantined, QuarantinedRequest,
+    Arrival, Filter, Lives as _, QuarantineEntry, QuarantineLimits, Quarantined, QuarantinedRequest,
 };
 use crate::store::{Kept, StoreError};
 
@@ -215,7 +215,11 @@ impl Ingest {
         };
 
         let (routing, source) = (store.router().state, &*endpoint.source);
-        if !routing.life(&endpoint.tenant).has_time(entry.received_at) {
+        let arrival = Arrival {
+            at: entry.received_at,
+            life: routing.life(&endpoint.tenant),
+        };
+        if !arrival.life.has_time(arrival.at) {
             return Ok(Release::Held("tenant_deleted"));
         }
         if routing.has_lost_sinks(&source.id, &endpoint.tenant, entry.received_at) {
@@ -252,8 +256,15 @@ impl Ingest {
             return Ok(Release::Gone);
         }
 
-        let verification = Verification::new("ok", false);
-        let mut hook = intake.admit(&endpoint, &request, body.clone(), entry.id, verification)?;
+        let candidate = Candidate {
+            id: entry.id,
+            has_new_id: false,
+            body: body.clone(),
+            verification: Verification::new("ok", false),
+            arrival,
+            is_counted: false,
+        };
+        let mut hook = intake.admit(&endpoint, &request, candidate)?;
         // The dedupe window starts on arrival. Otherwise a release would merge distinct events that
         // share a key and arrived further apart than the window.
         let now = intake.services.unix_ms();

@@ -1,5 +1,4 @@
-//! Reads the tenants and sources that other nodes have stored, before a URL is rejected as unknown.
-//! Some senders do not retry after 404.
+//! Reads the stored tenants and sources for the requests that must not rely on an outdated copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// However many requests have unknown URLs, they cause one read in this time.
+/// However many requests need a read, they cause one read in this time.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -149,6 +149,12 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
+    /// When its replay was requested. The id of a replay begins with that time.
+    pub(crate) fn replayed_at(&self) -> Option<i64> {
+        let id: EnvelopeId = self.replay.as_ref()?.parse().ok()?;
+        i64::try_from(u128::from_be_bytes(*id.as_bytes()) >> 80).ok()
+    }
+
     /// A delivery of a hook that has been read.
     pub(crate) fn of(key: Key, envelope: Envelope, target: Target) -> Self {
         Self {

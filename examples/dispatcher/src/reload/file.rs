@@ -108,7 +108,8 @@ impl Live {
             warn(&format!("claim_check.url has changed; {MOVE_BODIES}"));
         }
 
-        self.prepare_names(&config.definitions).await?;
+        let definitions = Arc::clone(&config.definitions);
+        let reused = self.prepare_names(&definitions).await?;
         let change = update::full_change(&mut config, &catalog, writer.applied.revision);
 
         // Neither the old routes nor the new ones deliver unless their own file says so.
@@ -136,6 +137,7 @@ impl Live {
         if let (Some(gateway), Some(claims)) = (&self.0.gateway, config.claim_check) {
             gateway.access.store(Arc::new(claims.access));
         }
+        self.warn_of_tokens(&reused);
 
         catalog.report(&self.broken());
         *self.catalog_mut() = catalog;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{ChangeError, Live, Removed, check_tenant, detached};
+use super::{ChangeError, Live, Removed, check_tenant, detached, warnings};
 use crate::jobs;
 use crate::model::{Backlog, ConfigKey, Filter, Lives as _, Tenant};
 use crate::store::StoreError;
@@ -93,10 +93,17 @@ impl Live {
     ) -> Result<Removed, ChangeError> {
         check_tenant(tenant)?;
         let backlog = self.check_tenant_removal(tenant, removal).await?;
-        if removal == Removal::Erase {
-            return Ok(self.preview_erasure(tenant).await?);
-        }
-        Ok(preview_dead_lettering(tenant, backlog))
+        let mut removed = match removal {
+            Removal::Erase => self.preview_erasure(tenant).await?,
+            _ => preview_dead_lettering(tenant, backlog),
+        };
+        removed.warnings.extend(self.warning_of_token(tenant));
+        Ok(removed)
+    }
+
+    fn warning_of_token(&self, tenant: &str) -> Option<String> {
+        let has_token = self.has_token_for(tenant);
+        has_token.then(|| warnings::of_remaining_token(tenant))
     }
 
     /// Reports what [`Live::delete_source`] would dead-letter.
@@ -204,6 +211,8 @@ impl Live {
             removed.dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
             self.lift_pauses(&tenant).await?;
         }
+
+        removed.warnings.extend(self.warning_of_token(&tenant));
 
         let (dead_lettered, erased) = (removed.dead_lettered, removed.erased);
         tracing::info!(tenant, dead_lettered, erased, "deleted a tenant");

@@ -127,7 +127,7 @@ pub(crate) struct Removed {
     /// In a dry run of an erasure, the number of quarantined requests that would be erased.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) erased_quarantined: Option<u64>,
-    /// What an erasure leaves to the operator.
+    /// What the deletion leaves to the operator.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }

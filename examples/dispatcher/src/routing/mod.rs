@@ -33,6 +33,7 @@
 //!   unless that backlog is paused. If the sink was already on the route, the hooks that it had
 //!   before the change can keep their position.
 //! - A tenant never inherits the hooks of a deleted tenant with the same name.
+//! - A hook is stored only while the store has the source that verified it.
 //! - A configuration file moves or dead-letters nothing until every node has loaded it. After a
 //!   rollback, each pending hook is where the active routes would have put it.
 //!

@@ -245,7 +245,14 @@ pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Probl
         summary += &format!(" at {}", names(sinks, sinks.len()));
     }
 
+    let records = snapshot.records.as_ref();
     let latest = known.and_then(|it| it.latest.as_ref()).map(|letter| {
+        // Its own reason may suggest a replay to a sink that the new tenant has.
+        if records.is_some_and(|it| it.is_latest_of_predecessor) {
+            return "The last one belongs to a deleted tenant whose name has been reused: do not \
+                    send it to the new tenant's sinks. "
+                .to_owned();
+        }
         let code = letter.code.as_ref().unwrap_or(&letter.error_class);
         let reason = letter.reason.trim_end_matches('.');
         format!("The last one, at {}: {code}: {reason}. ", letter.sink_name)

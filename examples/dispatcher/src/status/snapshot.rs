@@ -70,6 +70,8 @@ pub(super) struct Records {
     pub(super) unrouted: Vec<Unrouted>,
     pub(super) is_unrouted_partial: bool,
     pub(super) dead_letters: Arc<DeadLetters>,
+    /// The latest dead letter belongs to a deleted tenant whose name has been reused.
+    pub(super) is_latest_of_predecessor: bool,
     pub(super) replays: Vec<Replay>,
     pub(super) maintenance: Vec<MaintenanceFailure>,
     pub(super) erasures: Vec<Erasure>,

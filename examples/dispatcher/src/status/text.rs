@@ -65,7 +65,7 @@ pub(super) fn cause(name: &str, error: &LastError) -> String {
 }
 
 /// Quotes a name for a shell, if necessary.
-pub(super) fn argument(name: &str) -> String {
+pub(crate) fn argument(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     match name.chars().all(is_plain) {
         true => name.to_owned(),

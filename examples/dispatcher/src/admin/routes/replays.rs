@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use dispatch_api::message::EnvelopeId;
 
 use super::{ApiResult, Caller, Context};
 use crate::admin::Operator;
@@ -81,8 +82,12 @@ async fn read_replay(
         None => (None, parse_request(fields, operator.now())?),
     };
     check_kind(caller, options.kind)?;
+
+    // Routing compares the id's time with the deletions of tenants, which the store's clock dates.
+    let now = operator.store.backend().exact_time().await?;
+    let [_, _, _, _, _, _, random @ ..] = *operator.services.new_envelope_id().as_bytes();
     Ok(NewReplay {
-        id: operator.services.new_envelope_id(),
+        id: EnvelopeId::v7(now.unsigned_abs(), &random),
         kind: options.kind,
         to,
         filter,

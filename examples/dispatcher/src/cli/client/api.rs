@@ -178,7 +178,10 @@ impl Api {
         let error = anyhow::Error::new(error.without_url());
         let cause = error.root_cause();
         match is_connect {
-            true => anyhow!("cannot connect to {origin}: {cause}; is `dispatcher serve` running?"),
+            true => anyhow!(
+                "cannot connect to {origin}: {cause}; is `dispatcher serve` running? If its admin \
+                 listener has another address, set --url or DISPATCHER_URL"
+            ),
             false => anyhow!("no complete response from {origin}: {cause}"),
         }
     }

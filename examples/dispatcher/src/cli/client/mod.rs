@@ -14,6 +14,7 @@ mod search;
 mod sinks;
 mod sources;
 mod status;
+mod suggestions;
 pub(super) mod tail;
 mod tenants;
 mod trigger;
@@ -29,6 +30,7 @@ use serde_json::{Map, Value};
 use self::api::Api;
 use self::names::Names;
 use self::output::Output;
+use self::suggestions::Suggestions;
 use super::args::develop::TriggerArgs;
 use super::args::operate::{Operate, WhichArgs};
 use super::args::source::SourceArgs;
@@ -38,33 +40,51 @@ use crate::admin::types::{
 
 pub(crate) async fn run(command: Operate) -> Exit {
     let (as_json, names) = (command.admin().json, Names::of(&command));
+    let suggestions = Suggestions::for_service(&command.admin().url);
+    // The text of other commands can quote a hook, which must stay as it is.
+    let is_advice = matches!(command, Operate::Status { .. } | Operate::Tenants { .. });
+
     let result = async {
         let api = &Api::new(&command.admin().url)?;
-        let output = execute(api, command).await?;
+        let mut output = execute(api, command).await?;
+        if is_advice {
+            output.rewrite_lines(|line| suggestions.complete(line));
+        }
         // Only a warning: scripts rely on the empty list and its exit status.
         if output.has_no_match
             && let Err(unknown) = names.check(api).await
         {
-            warn(&escape(&format!("{unknown:#}")));
+            warn(&escape(&suggestions.complete(&format!("{unknown:#}"))));
         }
         Ok(output)
     };
-    finish(as_json, result.await)
+    finish(as_json, &suggestions, result.await)
 }
 
 pub(super) async fn source(SourceArgs { admin, command }: SourceArgs) -> Exit {
     let result = async { sources::run(&Api::new(&admin.url)?, command).await };
-    finish(admin.json, result.await)
+    finish(
+        admin.json,
+        &Suggestions::for_service(&admin.url),
+        result.await,
+    )
 }
 
 pub(super) async fn trigger(args: TriggerArgs) -> Exit {
-    finish(args.json, trigger::run(args).await)
+    let suggestions = args.url.as_deref().map(Suggestions::for_service);
+    let suggestions = suggestions.unwrap_or_default();
+    finish(args.json, &suggestions, trigger::run(args).await)
 }
 
-fn finish(as_json: bool, result: Result<Output>) -> Exit {
+fn finish(as_json: bool, suggestions: &Suggestions, result: Result<Output>) -> Exit {
     match result {
-        Ok(output) => output.print(as_json),
-        Err(error) => could_not_start(&escape(&format!("{error:#}"))),
+        Ok(mut output) => {
+            for note in &mut output.notes {
+                *note = suggestions.complete(note);
+            }
+            output.print(as_json)
+        }
+        Err(error) => could_not_start(&escape(&suggestions.complete(&format!("{error:#}")))),
     }
 }
 

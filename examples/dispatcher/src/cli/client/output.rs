@@ -77,6 +77,10 @@ impl Output {
         self
     }
 
+    pub(super) fn rewrite_lines(&mut self, rewrite: impl Fn(&str) -> String) {
+        self.text = self.text.lines().map(|line| rewrite(line) + "\n").collect();
+    }
+
     pub(super) fn print(self, as_json: bool) -> Exit {
         let printed = if as_json {
             print(&json_line(&self.json))

@@ -8,7 +8,9 @@ use tokio::net::TcpStream;
 use super::Host;
 use crate::health::Health;
 use crate::ingest::Capture;
+use crate::ingest::admit::Candidate;
 use crate::ingest::request::Request;
+use crate::model::{Arrival, Life};
 
 const CONFIG: &str = "
     http.max_body_bytes = 1024
@@ -109,13 +111,18 @@ async fn a_hook_is_not_admitted_if_its_tenant_was_removed_during_verification() 
     let request = Request::new(&head, b"{}", 1, &intake.settings, &[]);
     let id = intake.services.new_envelope_id();
     let admit = || {
-        intake.admit(
-            &endpoint,
-            &request,
-            "{}".into(),
+        let candidate = Candidate {
             id,
-            Verification::new("ok", false),
-        )
+            has_new_id: true,
+            body: "{}".into(),
+            verification: Verification::new("ok", false),
+            arrival: Arrival {
+                at: 0,
+                life: Life::ALL,
+            },
+            is_counted: false,
+        };
+        intake.admit(&endpoint, &request, candidate)
     };
     admit().unwrap();
     sources.remove_tenant("acme");

@@ -223,6 +223,16 @@ impl<'a> Router<'a> {
         self.synchronize(&mut *self.state.work.lock().await).await
     }
 
+    /// Reads the changes that other nodes have made to the active routes. Without any, this takes one
+    /// query and no lock.
+    pub(crate) async fn refresh_if_changed(self) -> Result<()> {
+        let known = self.epoch();
+        if self.db.is_shared() && self.db.route_changes(known).await?.epoch != known {
+            self.refresh().await?;
+        }
+        Ok(())
+    }
+
     /// Waits until no node can still store a hook by routes that are older than this node's.
     pub(crate) async fn wait_for_writes(self, deadline: Instant) -> Result<()> {
         self.refresh().await?;

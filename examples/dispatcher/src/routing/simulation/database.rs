@@ -254,7 +254,15 @@ impl Database {
             RouteId::Tenant(hook.tenant.into()),
         ];
         let mut routes = ids.iter().filter_map(|id| self.routes.get(id));
+        let ending = self.endings.get(hook.tenant);
         routes.any(|route| route.epoch > epoch.number)
+            || ending.is_some_and(|it| it.epoch > epoch.number)
+    }
+
+    /// Whether the source has changed since this revision.
+    pub(super) fn is_redefined(&self, source: Name, revision: i64) -> bool {
+        let mut later = self.config_log[revision as usize..].iter();
+        later.any(|change| change.source == Some(source))
     }
 
     fn destination_of(&self, sink: &SinkId) -> u8 {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::history::History;
 use super::model::{DEFAULT_TENANT, Entry, File, Name, Order, Sink, Time};
-use super::scenario::Action::{Delete, Fail, Follow, Freeze, Leave, Put, Reload, Start};
+use super::scenario::Action::{Delete, Fail, Freeze, Leave, Put, Reload, SlowBuild, Start};
 use super::scenario::{Action, Scenario, Step, Traffic};
-use super::{checker, simulate};
+use super::{checker, reuse, simulate};
 
 const SOURCE: Name = "billing";
 
@@ -248,22 +248,7 @@ fn an_address_changes_although_each_node_has_a_wrong_one_for_another_sink() {
 #[test]
 fn a_request_that_outlasts_its_tenant_never_reaches_a_successor() {
     let (slot, tenant, follower) = (1, "acme", "acme.own");
-    let create = |at, destination| {
-        let sink = file(&[("acme.a", destination)], &[]).sinks.remove(0);
-        let sinks = Some(vec![Entry::Inline(sink)]);
-        let source = follower;
-        [
-            (
-                at,
-                Put {
-                    slot,
-                    tenant,
-                    sinks,
-                },
-            ),
-            (at + 500, Follow { slot, source }),
-        ]
-    };
+    let create = |at, destination| reuse::create(slot, destination, at);
 
     // Of the first 20 requests, the node reads 15 only after its freeze. At a shared source, those
     // belong to the successor, as do the 20 later ones.
@@ -303,6 +288,47 @@ fn a_request_that_outlasts_its_tenant_never_reaches_a_successor() {
         let history = run(&[file(&[("shared", 0)], &[])], steps);
         let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
         let at_successor = receipts.filter(|it| it.destination == 2).count();
-        assert_eq!(at_successor, expected, "{}", history.trace(|_| true));
+        // Some of the later requests still have the deleted tenant's signature.
+        let rejections = history.rejections.iter();
+        let rejected = rejections.filter(|it| it.span.from >= 70_000).count();
+        let trace = history.trace(|_| true);
+        assert_eq!(at_successor + rejected, expected, "{trace}");
     }
+}
+
+#[test]
+fn a_node_that_builds_an_earlier_change_accepts_only_the_successors_secret() {
+    let (slot, tenant) = (1, "acme");
+    let requests = Traffic {
+        source: "acme.own",
+        tenant,
+        is_enqueued: false,
+        slot: Some(0),
+        count: 200,
+        gap: 20,
+    };
+    let other_change = Put {
+        slot,
+        tenant: "globex",
+        sinks: None,
+    };
+
+    let mut steps = Vec::from(reuse::create(slot, 1, 0));
+    steps.extend([
+        (
+            2_000,
+            SlowBuild {
+                slot: 0,
+                lasts: 5_000,
+            },
+        ),
+        (2_000, other_change),
+        (3_000, Delete { slot, tenant }),
+    ]);
+    steps.extend(reuse::create(slot, 2, 5_500));
+    steps.push((6_500, Action::Traffic(requests)));
+
+    let history = run(&[file(&[("shared", 0)], &[])], steps);
+    assert_eq!(destinations(&history), [2].into());
+    assert_eq!(history.hooks.len() + history.rejections.len(), 200);
 }

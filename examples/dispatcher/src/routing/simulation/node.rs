@@ -11,17 +11,18 @@ use dispatch_api::routes::{NamedSink, RouteChange, RouteId, RouteTable, TenantRo
 use tokio::time::Instant;
 
 use super::connection::{Connection, NO_CONNECTION};
-use super::database::Spec;
+use super::database::{Database, Spec};
 use super::destination::{Builder, envelope};
 use super::history::{Load, Rejection, Request, Span};
 use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time, followed_tenant};
 use super::world::{PausedClock, World, millis, pause};
-use crate::model::{Cursor, NewHook, Revision, Selection};
+use crate::model::{Arrival, Cursor, Lives as _, NewHook, Revision, Selection};
 use crate::routing::node::lock;
 use crate::routing::{self, Change, Reference, Renames, Role, Router, Written, reused_names};
 use crate::store_error::{Result, StoreError};
 
 const FEED_INTERVAL: Time = 250;
+const MAX_LOOKUPS: usize = 3;
 const SETTLE_TIMEOUT: Time = 30_000;
 
 pub(super) struct Node {
@@ -53,6 +54,7 @@ struct Config {
 struct Ingest {
     routes: Arc<Routes>,
     secrets: BTreeMap<Name, usize>,
+    revision: i64,
     /// A URL closes before its route goes.
     next: Option<Next>,
     load: Option<usize>,
@@ -322,6 +324,7 @@ impl Node {
         Ingest {
             routes,
             secrets: config.followers.clone(),
+            revision: config.revision,
             next: None,
             load: Some(load),
         }
@@ -455,34 +458,71 @@ impl Node {
         self.router().refresh().await
     }
 
-    /// Handles a request to ingest.
+    /// Handles a request to ingest, which `secret` has signed.
     pub(super) async fn accept(&self, hook: Hook, secret: Option<usize>) {
         self.db.thaw().await;
-        let known = lock(&self.ingest).secrets.get(hook.source).copied();
-        if known != secret {
-            let span = Span::at(self.db.world.now());
-            let rejection = secret
-                .filter(|_| known.is_some())
-                .map(|secret| Rejection { span, secret });
-            return self.db.world.db().history.rejections.extend(rejection);
-        }
-        let is_admitted = {
-            let ingest = lock(&self.ingest);
-            let next = ingest.next.iter().map(|next| &next.routes);
-            let mut versions = next.chain([&ingest.routes]);
-            versions.all(|routes| routes.admits(hook.source, hook.tenant))
+        let arrival = Arrival {
+            at: self.db.world.now(),
+            life: self.db.routing.life(hook.tenant),
         };
-        let skipped = match is_admitted {
-            false => "hooks: the node lacks the source or tenant (404)",
-            true => match self.store(hook, secret).await {
-                Ok(stored) => return self.db.wake(stored),
-                Err(StoreError::Unavailable(cause)) if *cause == *NO_CONNECTION => {
-                    "hooks: the database is unreachable (503)"
-                }
-                Err(_) => "hooks: the route is changing (503)",
-            },
+
+        let skipped = match self.answer(hook, secret, arrival).await {
+            Ok(Some(stored)) => return self.db.wake(stored),
+            Ok(None) => "hooks: the node lacks the source, tenant or secret (401 or 404)",
+            Err(StoreError::Unavailable(cause)) if *cause == *NO_CONNECTION => {
+                "hooks: the database is unreachable (503)"
+            }
+            Err(_) => "hooks: the route is changing (503)",
         };
         self.db.world.skip(skipped);
+    }
+
+    /// Follows `ingest/current.rs`. Returns `None` if the request is rejected.
+    async fn answer(
+        &self,
+        hook: Hook,
+        secret: Option<usize>,
+        arrival: Arrival,
+    ) -> Result<Option<Vec<Cursor>>> {
+        for _ in 0..MAX_LOOKUPS {
+            if self.verify(hook, secret).is_none() && secret.is_some() {
+                self.read_sources().await?;
+            }
+            let Some(revision) = self.verify(hook, secret) else {
+                let span = Span {
+                    from: arrival.at,
+                    until: self.db.world.now(),
+                };
+                // An embedder has no API-managed sources.
+                let secret = secret.filter(|_| !self.is_embedder);
+                let rejection = secret.map(|secret| Rejection { span, secret });
+                self.db.world.db().history.rejections.extend(rejection);
+                return Ok(None);
+            };
+
+            match self.store(hook, secret, arrival, revision).await {
+                Err(StoreError::Outdated) => self.read_sources().await?,
+                stored => return stored.map(Some),
+            }
+        }
+        Err(StoreError::Outdated)
+    }
+
+    /// The revision of the source table, if that accepts the request.
+    fn verify(&self, hook: Hook, secret: Option<usize>) -> Option<i64> {
+        let ingest = lock(&self.ingest);
+        let next = ingest.next.iter().map(|next| &next.routes);
+        let mut versions = next.chain([&ingest.routes]);
+        let is_accepted = versions.all(|routes| routes.admits(hook.source, hook.tenant))
+            && ingest.secrets.get(hook.source).copied() == secret;
+        is_accepted.then_some(ingest.revision)
+    }
+
+    async fn read_sources(&self) -> Result<()> {
+        match self.is_embedder {
+            true => Ok(()),
+            false => self.catch_up(&mut *self.applied.lock().await).await,
+        }
     }
 
     /// During a change, the new load takes effect together with its snapshot.
@@ -494,11 +534,17 @@ impl Node {
         }
     }
 
-    async fn store(&self, hook: Hook, secret: Option<usize>) -> Result<Vec<Cursor>> {
+    async fn store(
+        &self,
+        hook: Hook,
+        secret: Option<usize>,
+        arrival: Arrival,
+        verified_in: i64,
+    ) -> Result<Vec<Cursor>> {
         let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
-        let arrived_at = self.db.world.now();
-        let routed = routes.route(&envelope, &[]).ok_or_else(rejected)?;
+        let routed = routes.route(&envelope, &[]).ok_or(StoreError::Outdated)?;
         let mut new = NewHook::new(routed.annotate(envelope), routed.sinks);
+        new.arrival = Some(arrival);
         *new.selection = Some(Selection {
             routes,
             undecided: routed.undecided,
@@ -506,17 +552,22 @@ impl Node {
         let insert = |placed: NewHook| {
             let request = Request {
                 node: self.db.node,
-                arrived_at,
+                arrived_at: arrival.at,
                 load: self.load_in_effect(),
                 secret,
             };
-            self.db.query(move |db| {
+            let inserted = self.db.query(move |db| {
+                if db.is_redefined(hook.source, verified_in) {
+                    return Err(StoreError::Outdated);
+                }
                 if db.is_outdated(hook, placed.epoch()) {
-                    return Written::Outdated;
+                    return Ok(Written::Outdated);
                 }
                 let (envelope, targets) = (placed.envelope.clone(), placed.targets());
-                Written::Done(db.returning(|db| db.insert(hook, envelope, targets, Some(request))))
-            })
+                let insert = |db: &mut Database| db.insert(hook, envelope, targets, Some(request));
+                Ok(Written::Done(db.returning(insert)))
+            });
+            async { inserted.await? }
         };
         self.router().admit(new, insert).await
     }

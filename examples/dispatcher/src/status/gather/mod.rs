@@ -2,6 +2,7 @@
 
 mod counted;
 mod outdated;
+mod predecessors;
 mod retries;
 mod unresolved;
 
@@ -21,7 +22,7 @@ use super::rejections::CRITICAL_STREAK;
 use super::snapshot::{
     DeadLetters, NotFound, NotesByNode, Owner, Quarantine, Records, SinksSnapshot, Snapshot,
 };
-use crate::model::{Filter, Life, Lives as _, ReplayKind, Tenant};
+use crate::model::{Filter, Lives as _, ReplayKind, Tenant};
 use crate::store::report::{Moment, PeerReports, SinkReport, Unrouted, tenant_name};
 use crate::store::{Overview, StoreError};
 
@@ -115,6 +116,11 @@ impl Inspector {
             }
             None => self.live.sinks(),
         };
+        if store.fault().is_none() {
+            // Without a response, the sinks keep the dead letters of their predecessors.
+            let _ = timeout(QUERY_TIMEOUT, self.omit_predecessors(&mut overview)).await;
+        }
+
         let mut notes = NotesByNode::new();
         let peers = self.read_peers(&mut overview, &mut notes).await;
         let own_notes = store.own_notes().clone();
@@ -220,6 +226,7 @@ impl Inspector {
         let usage = store.quarantine_usage().await?.into_iter();
         let usage = Vec::from_iter(usage.map(|source| (source.source_id, source.entries)));
         let (unrouted, is_unrouted_partial) = self.unrouted(None).await?;
+        let dead_letters = self.dead_letters().await?;
         Ok(Records {
             quarantine: Quarantine {
                 size: usage.iter().map(|(_, entries)| entries).sum(),
@@ -235,7 +242,8 @@ impl Inspector {
             not_found,
             unrouted,
             is_unrouted_partial,
-            dead_letters: self.dead_letters().await?,
+            is_latest_of_predecessor: self.is_of_predecessor(dead_letters.latest.as_ref()),
+            dead_letters,
             replays: store.list_replays(None).await?,
             maintenance: store.maintenance_failures().await?,
             erasures: store.unfinished_erasures().await?,
@@ -364,25 +372,5 @@ impl Inspector {
                 .await?,
             tenant,
         })
-    }
-
-    /// How many of `all` dead letters at a tenant's own sink are not those of a predecessor.
-    pub(super) async fn own_dead_letters(
-        &self,
-        owner: &Tenant,
-        sink: &str,
-        all: i64,
-    ) -> Result<i64, StoreError> {
-        if all == 0 || owner.life == Life::ALL {
-            return Ok(all);
-        }
-        let filter = owner.restrict(Filter {
-            sink: Some(sink.to_owned()),
-            ..Filter::default()
-        });
-        let store = self.store.backend();
-        store
-            .count_dead_letters(&filter, MAX_COUNTED_DEAD_LETTERS)
-            .await
     }
 }

@@ -1,12 +1,12 @@
-//! Duplicates.
+//! Duplicates, and hooks whose source has changed.
 
 use std::time::Duration;
 
 use dispatch_api::Envelope;
 use futures_util::future::try_join_all;
 
-use super::fixture::{Fixture, HOUR, dead, hook, hook_of, ids, with_key};
-use crate::model::Filter;
+use super::fixture::{Fixture, HOUR, NO_LIMITS, dead, hook, hook_of, ids, request_of, with_key};
+use crate::model::{Arrival, ConfigKey, Filter, Lives as _, Revision};
 use crate::store::{Kept, NewHook, StoreError};
 
 on_both_stores!(
@@ -15,6 +15,8 @@ on_both_stores!(
     an_id_of_another_tenant_is_an_error_that_changes_nothing,
     one_of_several_concurrent_duplicates_is_new,
     a_duplicate_requeues_dead_and_discarded_deliveries,
+    a_hook_is_rejected_if_its_tenant_has_ended_since_it_arrived,
+    a_hook_is_rejected_if_its_source_has_changed_since_it_was_verified,
 );
 
 fn copy(hook: &NewHook) -> NewHook {
@@ -109,4 +111,75 @@ async fn a_duplicate_requeues_dead_and_discarded_deliveries(store: Fixture) {
         }
     }
     store.expect_counts(0, 0, 1).await;
+}
+
+/// A hook of `acme` with a dedupe key, as ingest stores it.
+async fn verified(store: &Fixture, source: &str) -> NewHook {
+    let mut hook = hook_of("acme", source, "{}", &["main"]);
+    let stored = store.config_changes(Revision::default()).await.unwrap();
+    hook.verified_in = Some(stored.revision);
+    hook.arrival = Some(Arrival {
+        at: 0,
+        life: store.router().state.life("acme"),
+    });
+
+    let key = hook.envelope.id().to_string();
+    with_key(hook, &key, HOUR)
+}
+
+async fn a_hook_is_rejected_if_its_tenant_has_ended_since_it_arrived(store: Fixture) {
+    for (ended, is_stored) in [("globex", true), ("acme", false)] {
+        let hook = verified(&store, "shop").await;
+        // The node does not read this before it places the hook.
+        store.reuse_name(ended).await.unwrap();
+
+        let result = store.insert(hook).await;
+
+        let is_rejected = matches!(result, Err(StoreError::Outdated));
+        assert_eq!([result.is_ok(), is_rejected], [is_stored, !is_stored]);
+    }
+}
+
+async fn a_hook_is_rejected_if_its_source_has_changed_since_it_was_verified(store: Fixture) {
+    let own = ConfigKey::source("acme", "own");
+    for (source, changed, is_deleted, is_stored) in [
+        ("acme.own", own.clone(), false, false),
+        ("acme.own", own.clone(), true, false),
+        ("acme.own", ConfigKey::source("acme", "other"), false, true),
+        ("acme.own", ConfigKey::source("globex", "own"), false, true),
+        ("acme.own", ConfigKey::tenant("acme"), false, true),
+        // The tenant's source takes the URL of a shared one.
+        ("shop", ConfigKey::source("acme", "shop"), false, false),
+        ("shop", ConfigKey::source("globex", "shop"), false, true),
+    ] {
+        store.put(&own, "old").await;
+        let (received, released) = (
+            verified(&store, source).await,
+            verified(&store, source).await,
+        );
+        let (id, mut retry) = (released.envelope.id(), received.unplaced());
+        let request = request_of(&released);
+        store.quarantine(request, &NO_LIMITS).await.unwrap();
+
+        match is_deleted {
+            true => assert!(store.delete_config(&changed).await.unwrap()),
+            false => store.put(&changed, "new").await,
+        }
+        let results = [
+            store.insert(received).await.map(Some),
+            store.release(released, None).await,
+        ];
+
+        let row = format!("{source}, {changed:?}: {results:?}");
+        for result in results {
+            match is_stored {
+                true => assert!(matches!(result, Ok(Some(Kept::New))), "{row}"),
+                false => assert!(matches!(result, Err(StoreError::Outdated)), "{row}"),
+            }
+        }
+        let is_held = store.quarantined(id).await.unwrap().is_some();
+        retry.verified_in = None;
+        let is_key_free = store.insert(retry).await.unwrap() == Kept::New;
+        assert_eq!([is_held, is_key_free], [!is_stored; 2], "{row}");
+    }
 }

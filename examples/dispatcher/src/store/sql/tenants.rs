@@ -11,7 +11,11 @@
 //! Hooks that arrive before the name is reused belong to the deleted tenant. Those that are still
 //! pending when it is reused are dead-lettered, which an API write and its dry run report. Only
 //! `replay --to` sends a deleted tenant's hooks, and its quarantined requests are never released.
+//! A replay ends when the name is reused, and its pending deliveries are dead-lettered too.
 //! Its consumers can fetch their claim-check bodies until the name is reused.
+//!
+//! A hook belongs to a life by its sequence number, which an enqueued hook gets only when it leaves the
+//! inbox. A name is therefore not reused while the inbox, or an open transaction, may have its hooks.
 //!
 //! A tenant that was removed from the configuration file, or was never declared, lives until it is
 //! deleted. If it is defined again before that, it is the same tenant.
@@ -30,7 +34,7 @@ use super::queues::sinks_with_backlog;
 use super::{Storage, encryption};
 use crate::database::{Row, Statement, values};
 use crate::model::DeliveryState::Pending;
-use crate::model::{ConfigKey, Cutoff, Erasure, ErasureStage, Origin, Result, SinkId};
+use crate::model::{ConfigKey, Cutoff, Erasure, ErasureStage, Result, SinkId};
 use crate::store::backend::Tenants;
 use crate::tenant::sql::lane_tenant;
 
@@ -108,14 +112,13 @@ impl<D: Storage> Tenants for D {
     }
 
     async fn pending_by_sink(&self, tenant: &str, limit: i64) -> Result<Vec<(SinkId, i64)>> {
-        let (sinks, directed, returned) =
-            (sinks_with_backlog(), Origin::Directed, Origin::Returned);
+        let sinks = sinks_with_backlog();
         let sql = format!(
             "{sinks}
              SELECT name, (
                  SELECT count(*) FROM (
                      SELECT 1 FROM deliveries d
-                     WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1 AND d.origin NOT IN ({directed}, {returned})
+                     WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1
                      LIMIT $2) lane) AS count
              FROM sinks s WHERE name IS NOT NULL"
         );

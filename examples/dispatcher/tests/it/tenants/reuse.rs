@@ -7,6 +7,7 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
 use super::fixture::{ACME, Host, with};
+use crate::machine::free_port;
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{client_builder, has, stored_bodies};
@@ -257,11 +258,164 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
     has(&host.get("/v1/status").await.to_string(), "tenant_paused");
 }
 
-on_postgres!(a_deletion_spares_the_hooks_and_the_pause_of_a_successor);
+async fn another_node_shows_the_new_tenant_nothing_of_its_predecessor() {
+    let mut host = Host::start(&format!("{CLAIM_CHECK}{TOKENS}")).await;
+    host.client = client_of("operator");
+    let other = Service::start(&host.workplace, &[]).await;
+    let by_claim = json!([with(host.sink("out", "new"), "inline_max_bytes", 1)]);
+    host.put_sinks(ACME, by_claim.clone()).await;
+
+    for round in 0..3 {
+        host.send("acme/shop", "of the predecessor").await;
+        assert_eq!(redeem(&host, round).await, 200);
+        let reference = stored_bodies(&host.sqs, "new").remove(round);
+        let (gateway, id) = (other.claims.as_ref(), reference.rsplit(':').next());
+        let url = format!("{}/v1/claims/acme/{}", gateway.unwrap(), id.unwrap());
+        let claim = client_of("tenant").get(url);
+        host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
+            .await;
+
+        host.put_sinks(ACME, by_claim.clone()).await;
+
+        assert_eq!(claim.send().await.unwrap().status(), 404);
+    }
+}
+
+async fn another_node_lists_no_hook_that_arrived_while_the_name_was_vacant() {
+    let mut host = Host::start(TOKENS).await;
+    host.client = client_of("operator");
+    host.edit_file("[sources.shop]", "[sources.shop]\ntrust_url_tenant = true");
+    host.reload("configuration reloaded").await;
+    let other = Service::start(&host.workplace, &[]).await;
+    host.put_sinks(ACME, Value::Null).await;
+
+    for _ in 0..3 {
+        let hooks = client_of("tenant").get(format!("{}/v1/hooks", other.admin));
+        host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
+            .await;
+        host.send("acme/shop", "for the deleted tenant").await;
+
+        host.put_sinks(ACME, Value::Null).await;
+
+        has(
+            &hooks.send().await.unwrap().text().await.unwrap(),
+            r#""entries":[]"#,
+        );
+    }
+}
+
+async fn a_token_with_the_name_is_named_at_the_deletion_and_at_the_reuse() {
+    let mut host = Host::start(TOKENS).await;
+    host.client = client_of("operator");
+    let names_token = |response: Value| response["warnings"].to_string().contains("`tenant:");
+
+    for (tenant, has_token) in [("acme", true), ("globex", false)] {
+        let path = format!("/v1/tenants/{tenant}");
+        let put = async |query| {
+            host.put_sinks(&format!("{path}/sinks{query}"), Value::Null)
+                .await
+        };
+        assert!(!names_token(put("").await), "its first tenant");
+
+        for query in ["?dry_run=true", ""] {
+            let removed = host.delete(&format!("{path}{query}"), 200).await;
+            assert_eq!(names_token(removed), has_token, "{tenant}{query}");
+        }
+        for query in ["?dry_run=true", ""] {
+            assert_eq!(names_token(put(query).await), has_token, "{tenant}{query}");
+        }
+    }
+
+    host.delete("/v1/tenants/acme", 200).await;
+    host.edit_file("[store]", "[tenants.acme]\n[store]");
+    host.reload("a token has the scope `tenant:acme`").await;
+}
+
+/// A service whose tenant `acme` was deleted with one dead letter. Returns the id of its hook.
+async fn with_a_dead_letter_of_a_deleted_tenant() -> (Host, String) {
+    let host = Host::start("").await;
+    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
+    host.post("/v1/sinks/acme:out/pause").await;
+    host.send("acme/shop", "of the predecessor").await;
+    host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
+        .await;
+    until_text(&host, "/v1/status", |it| {
+        it.contains("of acme at acme:out.")
+    })
+    .await;
+
+    let id = host.get("/v1/dlq").await["entries"][0]["id"].clone();
+    (host, id.as_str().unwrap().to_owned())
+}
+
+async fn the_reuse_of_a_name_ends_the_replays_of_its_predecessor() {
+    for is_in_file in [false, true] {
+        let (mut host, id) = with_a_dead_letter_of_a_deleted_tenant().await;
+        let unreachable = format!("http://127.0.0.1:{}/000000000000/down", free_port());
+        let sink = crate::support::sqs_sink(&unreachable);
+        host.edit_file("[store]", &format!("[sinks.down]\n{sink}[store]"));
+        host.reload("configuration reloaded").await;
+
+        // While the name is vacant, one replay is delivered and one stays pending.
+        for to in ["main", "down"] {
+            let replay = json!({"to": to, "since": "1h"});
+            host.call(Method::POST, "/v1/replays", replay, 202).await;
+        }
+        host.expect("main", &["of the predecessor"]).await;
+        host.wait_for("/v1/sinks/down", "waiting", json!(1)).await;
+
+        if is_in_file {
+            host.edit_file("[store]", "[tenants.acme]\n[store]");
+            host.reload("configuration reloaded").await;
+        } else {
+            let change = host.put_sinks(ACME, Value::Null).await;
+            has(&change["warnings"].to_string(), "a backlog of 1 at `down`");
+        }
+
+        host.wait_for("/v1/dlq?sink=down&code=TenantRemoved", "total", json!(1))
+            .await;
+        let by_id = json!({"to": "main", "id": id});
+        host.call(Method::POST, "/v1/replays", by_id, 202).await;
+        host.expect("main", &["of the predecessor"; 2]).await;
+    }
+}
+
+async fn the_operator_is_not_advised_to_replay_to_the_new_tenant() {
+    let (host, _) = with_a_dead_letter_of_a_deleted_tenant().await;
+    until_text(&host, "/v1/status", |it| it.contains("replay --to SINK")).await;
+
+    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+
+    let sink = host.get("/v1/sinks/acme:out").await;
+    assert_eq!(
+        json!([sink["state"], sink["dead_letters"]]),
+        json!(["healthy", 0])
+    );
+    let status = host
+        .workplace
+        .run(&["status", "--url", &host.service.admin])
+        .await;
+    has(&status.stdout, "warning: 1 dead letter of acme.");
+    has(&status.stdout, "do not send it to the new tenant's sinks");
+    has(
+        &status.stdout,
+        &format!("$ dispatcher dead-letters --url {}\n", host.service.admin),
+    );
+    assert!(!status.stdout.contains("--to"), "{}", status.stdout);
+}
+
+on_postgres!(
+    a_deletion_spares_the_hooks_and_the_pause_of_a_successor,
+    another_node_shows_the_new_tenant_nothing_of_its_predecessor,
+    another_node_lists_no_hook_that_arrived_while_the_name_was_vacant,
+);
 
 on_both_stores!(
     the_token_of_a_new_tenant_sees_nothing_of_its_predecessor,
     a_write_reports_the_hooks_that_stay_with_the_deleted_tenant,
     a_tenant_of_the_file_inherits_no_hooks_either,
     an_interrupted_erasure_is_completed_without_the_successors_data,
+    a_token_with_the_name_is_named_at_the_deletion_and_at_the_reuse,
+    the_reuse_of_a_name_ends_the_replays_of_its_predecessor,
+    the_operator_is_not_advised_to_replay_to_the_new_tenant,
 );

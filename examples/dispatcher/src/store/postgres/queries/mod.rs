@@ -31,6 +31,7 @@ statements! {
     FOLD_TALLIES: include_str!("fold_tallies.sql");
     INSERT: include_str!("insert.sql");
     LANES: include_str!("lanes.sql");
+    LAST_ENQUEUED: include_str!("last_enqueued.sql");
     MEASURE_HOOKS: include_str!("measure_hooks.sql");
     MOVE: include_str!("move.sql");
     NEWEST: include_str!("newest.sql");

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::*;
-use crate::model::{ConfigKey, Expect, Result, Revision, Selection};
+use crate::model::{ConfigKey, Expect, Result, Revision, Selection, StoreError};
 use crate::routing::{Change, RouteRecords as _, Written};
 use crate::store::Store;
 use crate::store::backend::Configuration as _;
@@ -133,12 +133,17 @@ impl Node {
         self.store.close().await.unwrap();
     }
 
-    async fn apply(&self, routes: RouteChange, managed: Option<RouteId>) {
+    /// The latest revision of the stored configuration.
+    async fn revision(&self) -> Revision {
         let stored = self.store.config_changes(Revision::default()).await;
+        stored.unwrap().revision
+    }
+
+    async fn apply(&self, routes: RouteChange, managed: Option<RouteId>) {
         let change = Change {
             routes,
             managed: managed.into_iter().collect(),
-            revision: stored.unwrap().revision,
+            revision: self.revision().await,
             file: None,
         };
         self.store
@@ -219,7 +224,7 @@ async fn a_stale_node_does_not_store_a_deleted_tenants_hook_for_its_successor() 
     put(&[&node], "acme", &[to.sink("new")]).await;
 
     let rejected = stale.store.insert(in_flight).await.unwrap_err();
-    assert!(rejected.to_string().contains("was deleted"), "{rejected}");
+    assert!(matches!(rejected, StoreError::Outdated), "{rejected}");
 
     // Its time is before the deletion too, as on a node whose clock is slow.
     let later = node.select("for the successor");
@@ -241,6 +246,7 @@ async fn a_deleted_tenants_source_admits_no_hook_for_its_successor() {
         let both = [&node, &stale];
         put(&both, "acme", &[to.sink("old")]).await;
         put_own_source(&both).await;
+        let mut verified_in = node.revision().await;
 
         node.store.delete_tenant("acme").await.unwrap();
         let removal = RouteChange::set(RouteTable::new()).without_tenant("acme");
@@ -250,6 +256,9 @@ async fn a_deleted_tenants_source_admits_no_hook_for_its_successor() {
         let informed = &both[..1 + usize::from(has_applied_successor)];
         put(informed, "acme", &[to.sink("first")]).await;
         put_own_source(informed).await;
+        if has_applied_successor {
+            verified_in = node.revision().await;
+        }
 
         // In every row, the stale node has read this route, but not the configuration that set it.
         put(&[&node], "acme", &[to.sink("new")]).await;
@@ -258,12 +267,14 @@ async fn a_deleted_tenants_source_admits_no_hook_for_its_successor() {
         let id = HostServices::new().new_envelope_id();
         let now = node.store.exact_time().await.unwrap();
         let request = Envelope::new(id, source, now, "1").with_tenant("acme");
-        let result = stale.store.insert(stale.select_for(request)).await;
+        let mut hook = stale.select_for(request);
+        hook.verified_in = Some(verified_in);
+        let result = stale.store.insert(hook).await;
 
         let row = format!("{source}, {has_applied_successor}: {result:?}");
         let sinks: Vec<String> = db.get("SELECT ARRAY(SELECT sink FROM deliveries)").await;
         assert_eq!(sinks, Vec::from_iter(is_stored.then_some("new")), "{row}");
-        assert_eq!(row.contains("was deleted"), !is_stored, "{row}");
+        assert_eq!(row.contains("Outdated"), !is_stored, "{row}");
     }
 }
 

@@ -234,8 +234,7 @@ impl Model {
         self.keys.retain(|(owner, ..), _| *owner != tenant);
         for hook in self.hooks.values_mut().filter(|hook| hook.tenant == tenant) {
             hook.is_ended = true;
-            // What an operator has sent to a named sink continues.
-            for delivery in hook.pending_mut().filter(|it| it.origin == Origin::Routed) {
+            for delivery in hook.pending_mut() {
                 delivery.state = State::Dead(Some("TenantRemoved"));
             }
             if !hook.listed_by.is_empty()

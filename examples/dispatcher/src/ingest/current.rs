@@ -1,0 +1,79 @@
+//! Lets only a source that the store still has answer a request.
+//!
+//! The store checks that when it inserts a hook. Before any other final response, such as 401, the
+//! node reads the stored sources. If the source is outdated, the request starts again from its URL.
+
+use std::sync::Arc;
+
+use super::http::Deferral;
+use super::service::Intake;
+use super::sources::Endpoint;
+use crate::store::StoreError;
+
+/// Why a source has not answered a request. Nothing was stored.
+pub(super) enum Unanswered {
+    /// The source, its route or its tenant has changed.
+    Outdated,
+    Deferred(Deferral),
+}
+
+impl From<Deferral> for Unanswered {
+    fn from(deferral: Deferral) -> Self {
+        Self::Deferred(deferral)
+    }
+}
+
+impl From<StoreError> for Unanswered {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Outdated => Self::Outdated,
+            error => Self::Deferred(error.into()),
+        }
+    }
+}
+
+impl Intake {
+    /// Whether other nodes can change the sources and tenants.
+    pub(super) fn has_peers(&self) -> bool {
+        self.store.backend().cluster().is_some()
+    }
+
+    /// Applies the stored changes to the source table.
+    pub(super) async fn read_sources(&self) -> Result<(), Deferral> {
+        let Some(refresh) = self.refresh.get() else {
+            return Ok(());
+        };
+        // Boxed, to keep the future of every request small.
+        match Box::pin(refresh.wait()).await {
+            true => Ok(()),
+            false => Err(Deferral::store_unavailable()),
+        }
+    }
+
+    /// Prepares the next lookup of a path whose endpoint is outdated.
+    pub(super) async fn catch_up(&self, endpoint: &Endpoint, path: &str) -> Result<(), Deferral> {
+        match self.is_replaced(endpoint, path) {
+            true => Ok(()),
+            false => self.read_sources().await,
+        }
+    }
+
+    /// Checks the source before a response that stores no hook. Many senders do not retry after 401.
+    pub(super) async fn confirm(&self, endpoint: &Endpoint, path: &str) -> Result<(), Unanswered> {
+        // The URL of an API-managed source names its tenant.
+        let names_tenant = |name: &str| name.contains(['/', '.']);
+        if self.has_peers() && self.below_prefix(path).is_some_and(names_tenant) {
+            self.read_sources().await?;
+        }
+
+        match self.is_replaced(endpoint, path) {
+            true => Err(Unanswered::Outdated),
+            false => Ok(()),
+        }
+    }
+
+    fn is_replaced(&self, endpoint: &Endpoint, path: &str) -> bool {
+        let is_same = |current: Endpoint| Arc::ptr_eq(&current.source, &endpoint.source);
+        !self.find(path).is_ok_and(is_same)
+    }
+}
