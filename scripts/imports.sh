@@ -56,10 +56,11 @@ admin config health http ingest model reload routing status store
 status config health ingest model reload routing store
 reload claim_check config http ingest jobs model routing store tenant
 config claim_check http ingest location model routing store
-ingest health http model routing store tenant
+ingest health http model open_files routing store tenant
 claim_check http jobs model store
 replay model routing store tenant
 health store
+open_files store
 http model tenant
 store activity connector database jobs location machine model routing search store_error tenant wait
 search activity database model tenant

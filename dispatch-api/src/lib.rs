@@ -105,6 +105,7 @@ pub mod __private {
     pub use crate::contract::departure::BatchLimit;
     pub use crate::contract::message::private_headers::is_private_header;
     pub use crate::contract::source::payload::is_sns_envelope;
+    pub use crate::dispatch::dispatcher::out_of_files_at;
     pub use crate::dispatch::outbox::delivery_identity;
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
@@ -119,5 +120,6 @@ pub mod __private {
     pub use crate::routes::force::apply_forced;
     pub use crate::routes::from_table::{build_sample, keeping_sample};
     pub use crate::routes::table::with_sinks_of_tenant;
+    pub use crate::support::open_files::is_out_of_files;
     pub use linkme;
 }

@@ -2,6 +2,8 @@
 //!
 //! The documentation of [`SinkPlugin`](crate::plugin::SinkPlugin) lists them for plugin authors.
 
+pub(crate) const OUT_OF_FILES: &str = "TooManyOpenFiles";
+
 /// What a code means to the engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CodeKind {
@@ -11,6 +13,9 @@ pub(crate) enum CodeKind {
     /// Like `Deferred`. If the error comes from `QueueFull::Bytes`, a sender also keeps small
     /// messages from starving this one.
     QueueFull,
+    /// Like `Deferred`, at any poll, because the process cannot open a file. A dispatcher also logs
+    /// it, and reports it to its host.
+    OutOfFiles,
     /// A sender does not retry.
     Lasting,
     /// The sink has been drained. A sender retries only if it has routes, and the next swap
@@ -36,6 +41,7 @@ impl CodeKind {
         match code {
             "CredentialsPending" | "LookupPending" => Self::Deferred,
             "BatchQueueFull" => Self::QueueFull,
+            OUT_OF_FILES => Self::OutOfFiles,
             "NoCredentials" | "InvalidCredentials" | "SinkPanicked" => Self::Lasting,
             "SinkClosed" => Self::Closed,
             "Timeout" => Self::TimedOut,
@@ -50,5 +56,8 @@ impl CodeKind {
 /// Whether a `RetryAfter` error with this code comes from the sink itself, which sent nothing.
 #[must_use]
 pub fn is_deferral(code: &str) -> bool {
-    matches!(CodeKind::of(code), CodeKind::Deferred | CodeKind::QueueFull)
+    matches!(
+        CodeKind::of(code),
+        CodeKind::Deferred | CodeKind::QueueFull | CodeKind::OutOfFiles
+    )
 }

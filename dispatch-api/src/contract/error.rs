@@ -8,6 +8,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::contract::codes::OUT_OF_FILES;
+use crate::support::open_files::{is_out_of_files, is_shortage};
+
+/// Long enough for the requests in flight to return their files.
+const OUT_OF_FILES_DELAY: Duration = Duration::from_secs(1);
+
 /// The class of an error, which says what the caller may do next.
 ///
 /// This enum is exhaustive because a host must handle every class, and a new one would change the
@@ -25,8 +31,8 @@ pub enum ErrorClass {
     Config,
     /// The destination requests at least this delay before the next attempt.
     ///
-    /// With the code `BatchQueueFull`, `CredentialsPending` or `LookupPending`, the sink itself has
-    /// deferred the delivery, and a dispatcher does not count an attempt.
+    /// With the code `BatchQueueFull`, `CredentialsPending`, `LookupPending` or `TooManyOpenFiles`,
+    /// the sink itself has deferred the delivery, and a dispatcher does not count an attempt.
     RetryAfter(Duration),
     /// The fault is temporary. Retry according to the retry policy.
     Transient,
@@ -231,6 +237,28 @@ impl SinkError {
         self.inner.is_lasting
     }
 
+    /// Replaces this error with `TooManyOpenFiles` if the process has run out of files. That error
+    /// defers the delivery: it uses no attempt, and opens no circuit breaker.
+    ///
+    /// Call it after [`with_source`](Self::with_source), on a failure to connect, to resolve a name
+    /// or to open a file. Many libraries hide this cause, so the error is also replaced if the
+    /// process has no files to spare at the time of the call. An error that is `Permanent`, or whose
+    /// outcome is `Unknown`, is never replaced.
+    #[must_use]
+    pub fn or_out_of_files(self) -> Self {
+        let may_defer =
+            self.outcome() == Outcome::NotStored && self.class() != ErrorClass::Permanent;
+        if !(may_defer && (is_shortage(&self) || is_out_of_files())) {
+            return self;
+        }
+
+        let text = "this process has too many open files: raise its limit, with `ulimit -n` or \
+                    systemd's LimitNOFILE";
+        let mut error = Self::retry_after(OUT_OF_FILES_DELAY, self.outcome(), OUT_OF_FILES, text);
+        error.inner.source = self.inner.source;
+        error
+    }
+
     /// Changes the class to `RetryAfter` with this delay.
     pub(crate) fn with_delay(mut self, delay: Duration) -> Self {
         self.inner.class = ErrorClass::RetryAfter(delay);
@@ -369,6 +397,36 @@ mod tests {
         assert_eq!(error.to_string(), shown);
         let chain = ErrorChain(&error).to_string();
         assert_eq!(chain, format!("{shown}: socket closed"));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn only_a_shortage_of_files_that_stored_nothing_becomes_a_deferral() {
+        use std::io;
+
+        let os = io::Error::from_raw_os_error;
+        let failed = |outcome| SinkError::transient(outcome, "Failed", "");
+        for (error, cause, expected) in [
+            (failed(Outcome::NotStored), os(24), "TooManyOpenFiles"),
+            (failed(Outcome::NotStored), os(23), "TooManyOpenFiles"),
+            (
+                SinkError::config("Failed", ""),
+                io::Error::other(os(24)),
+                "TooManyOpenFiles",
+            ),
+            (failed(Outcome::NotStored), os(13), "Failed"),
+            (
+                failed(Outcome::NotStored),
+                io::Error::other("Too many open files"),
+                "Failed",
+            ),
+            (failed(Outcome::Unknown), os(24), "Failed"),
+            (SinkError::permanent("Failed", ""), os(24), "Failed"),
+        ] {
+            let error = error.with_source(cause).or_out_of_files();
+            assert_eq!(error.code(), expected, "{error:?}");
+            assert!(error.source().is_some());
+        }
     }
 
     #[test]

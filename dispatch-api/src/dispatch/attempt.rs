@@ -97,8 +97,9 @@ impl ChainLink {
 /// The result of an attempt.
 pub(super) enum Attempted {
     NotSent,
-    /// The sink deferred the delivery without sending it, and cannot accept it for this long.
-    QueueFull(Duration),
+    /// The sink or the claim-check store deferred the delivery without sending it, and cannot accept
+    /// it for this long.
+    Deferred(Duration, SinkError),
     /// The claim-check store failed, and the sink was not called.
     CheckInFailed(SinkError),
     Answered(Request, Result<Receipt, SinkError>),
@@ -166,6 +167,10 @@ impl Attempt {
             let ctx = match prepared.filter(|_| !self.is_withdrawn()) {
                 Some(Ok(ctx)) => ctx,
                 Some(Err(error)) => {
+                    // A deferred delivery keeps its position, so it does not pass its turn.
+                    if let Some(delay) = deferral(&error) {
+                        return Attempted::Deferred(delay, error);
+                    }
                     turn.pass();
                     return Attempted::CheckInFailed(error);
                 }
@@ -277,10 +282,9 @@ impl Attempt {
         };
 
         if let Some(Err(error)) = &result
-            && let ErrorClass::RetryAfter(delay) = error.class()
-            && is_deferral(error.code())
+            && let Some(delay) = deferral(error)
         {
-            return Attempted::QueueFull(delay);
+            return Attempted::Deferred(delay, error.clone());
         }
 
         match result {
@@ -359,6 +363,13 @@ async fn expired(departure: &Departure, limit: Duration) {
             Stage::Queued => {}
             Stage::Departed(at, _) => return sleep_until(at + limit).await,
         }
+    }
+}
+
+fn deferral(error: &SinkError) -> Option<Duration> {
+    match error.class() {
+        ErrorClass::RetryAfter(delay) if is_deferral(error.code()) => Some(delay),
+        _ => None,
     }
 }
 

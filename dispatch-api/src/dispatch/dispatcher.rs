@@ -268,3 +268,9 @@ pub struct StrictOrderUnsupported {
     /// The name of the sink.
     pub sink: String,
 }
+
+/// Returns when the dispatcher last deferred a delivery because the process had too many open files.
+#[must_use]
+pub fn out_of_files_at<O: Outbox>(dispatcher: &Dispatcher<O>) -> Option<Instant> {
+    *dispatcher.controls.out_of_files_at.borrow()
+}

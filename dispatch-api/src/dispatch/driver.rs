@@ -38,6 +38,7 @@ const REPORT_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 pub(super) struct Controls {
     pub(super) open: watch::Sender<Vec<OpenBreaker>>,
     pub(super) report: watch::Sender<Arc<[SinkReport]>>,
+    pub(super) out_of_files_at: watch::Sender<Option<Instant>>,
     pub(super) rate_shares: watch::Sender<RateShares>,
     pub(super) requests: watch::Sender<Vec<RetryAt>>,
     /// The sink of each `Hold` that has not been dropped.
@@ -523,6 +524,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let entries: usize = sinks.iter().map(|sink| 1 + sink.lanes.len()).sum();
         self.next_report = now + REPORT_INTERVAL + REPORT_INTERVAL_PER_ENTRY * entries as u32;
         self.controls.report.send_replace(sinks.into());
+        self.controls
+            .out_of_files_at
+            .send_replace(self.executor.out_of_files_at);
     }
 
     fn publish_breakers(&mut self) {

@@ -18,6 +18,7 @@ use super::policy::Policy;
 use super::scheduler::{
     Concurrency, DestinationId, Failure, Job, Limits, Permit, Scheduler, Sequence, Started, Verdict,
 };
+use crate::contract::codes::CodeKind;
 use crate::contract::drain::DrainReport;
 use crate::contract::error::{Outcome, SinkError};
 use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
@@ -39,6 +40,8 @@ pub(super) struct Executor<K> {
     pub(super) moves: Moves,
     /// Counts the attempts that ended after the stop was requested.
     pub(super) report: DrainReport,
+    /// When a delivery was last deferred because the process had too many open files.
+    pub(super) out_of_files_at: Option<Instant>,
 }
 
 /// A claimed delivery, as the payload of a scheduler job.
@@ -96,6 +99,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             log: FailureLog::default(),
             moves: Moves::default(),
             report: DrainReport::default(),
+            out_of_files_at: None,
         }
     }
 
@@ -350,7 +354,11 @@ impl<K: Send + Sync + 'static> Executor<K> {
         let mut took = Duration::ZERO;
         let (verdict, end) = match attempted {
             Attempted::NotSent => (Verdict::Released, End::NotTried),
-            Attempted::QueueFull(delay) => {
+            Attempted::Deferred(delay, error) => {
+                if CodeKind::of(error.code()) == CodeKind::OutOfFiles {
+                    self.out_of_files_at = Some(now);
+                    self.log.out_of_files(&delivery.sink, &error);
+                }
                 let delay = delay.max(MIN_FULL_DELAY);
                 (Verdict::QueueFull { delay }, End::NotTried)
             }

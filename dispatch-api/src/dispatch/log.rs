@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::outbox::{DueDelivery, End};
-use crate::contract::error::ErrorChain;
+use crate::contract::error::{ErrorChain, SinkError};
 use crate::plugin::shown;
 use crate::support::rate_limited_log::RateLimitedLog;
 
@@ -18,6 +18,8 @@ pub(super) struct FailureLog {
     kinds: HashMap<(Arc<str>, String, &'static str), RateLimitedLog>,
     /// Limits how often `kinds` is cleared when it is full.
     resets: RateLimitedLog,
+    /// A shortage of files affects all sinks alike, so they share one limit.
+    out_of_files: RateLimitedLog,
 }
 
 impl FailureLog {
@@ -52,6 +54,13 @@ impl FailureLog {
                 "{}; {then}",
                 text()
             );
+        }
+    }
+
+    pub(super) fn out_of_files(&self, sink: &str, error: &SinkError) {
+        if let Some(count) = self.out_of_files.due() {
+            let (code, text) = (error.code(), error.text());
+            tracing::warn!(sink, code, count, "{text}; deliveries stay pending");
         }
     }
 

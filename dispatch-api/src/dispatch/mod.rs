@@ -6,7 +6,7 @@ mod attempt;
 mod budget;
 mod capacity;
 mod clock;
-mod dispatcher;
+pub(crate) mod dispatcher;
 mod driver;
 mod executor;
 mod handover;

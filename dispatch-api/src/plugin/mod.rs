@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | Plugin author | Send one message | [`Publish`], [`Guarantees`], [`Description`] |
 //! | | Read options | [`read_options`], [`Problems`], [`inline_limit`], [`Template`] |
-//! | | Keep connections | [`Pool`], [`PerRuntime`], [`PerRuntimeClient`], [`HostServices::shared_thread`] |
+//! | | Keep connections | [`Pool`], [`PerRuntime`], [`PerRuntimeClient`], [`PooledConnections`], [`HostServices::shared_thread`] |
 //! | | Explain the result of a check | [`Diagnosis`], [`CheckStatus`] |
 //! | | Register the plugin | [`SinkPlugin`], [`register_sink!`](crate::register_sink) |
 //! | | Implement [`Sink`](crate::Sink) directly | [`SinkCore`], [`WithFormat`], [`batch`](crate::batch) |
@@ -20,6 +20,7 @@ pub(crate) mod options;
 pub(crate) mod parts;
 mod per_runtime;
 mod per_runtime_client;
+mod pooled_connections;
 mod publish;
 pub(crate) mod registry;
 mod restrictions;
@@ -39,6 +40,7 @@ pub use self::options::normalize;
 pub use self::options::{Problem, Problems, inline_limit, read_options, shown, unknown};
 pub use self::per_runtime::PerRuntime;
 pub use self::per_runtime_client::PerRuntimeClient;
+pub use self::pooled_connections::PooledConnections;
 pub use self::publish::{ManagedSink, Publish};
 pub use self::registry::{
     BuildError, BuildSink, BuiltSink, DuplicateKind, Fingerprint, Registry, SinkKey, SinkPlugin,

@@ -28,6 +28,7 @@ pub type BuildSink = fn(&Value, &HostServices) -> Result<Arc<dyn Sink>, Problems
 /// | Code | Effect |
 /// |---|---|
 /// | `BatchQueueFull`, `CredentialsPending`, `LookupPending` | An immediate `retry_after` defers the delivery without using an attempt. |
+/// | `TooManyOpenFiles` | Defers the delivery without using an attempt. [`SinkError::or_out_of_files`](crate::SinkError::or_out_of_files) creates it. |
 /// | `NoCredentials`, `InvalidCredentials`, `SinkPanicked` | A `Sender` does not retry. |
 /// | `SinkClosed` | A `Sender` retries only if it has routes. |
 /// | `Timeout` | A `transient` error lowers a batcher's adaptive limit. |

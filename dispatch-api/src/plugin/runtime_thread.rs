@@ -62,7 +62,9 @@ impl RuntimeThread {
         }
         let started = start(self.name).map_err(|error| {
             let text = "cannot start the client's thread: check the limits on threads and files";
-            SinkError::transient(Outcome::NotStored, "ConnectFailed", text).with_source(error)
+            SinkError::transient(Outcome::NotStored, "ConnectFailed", text)
+                .with_source(error)
+                .or_out_of_files()
         })?;
         // If another caller has started a thread in the meantime, that thread is used, and the one
         // started here is dropped.

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 use crate::contract::retry::Draw;
+use crate::plugin::pooled_connections::{Ledger, PooledConnections};
 use crate::plugin::restrictions::Restrictions;
 use crate::plugin::runtime_thread::RuntimeThread;
 use crate::plugin::shared_threads::SharedThreads;
@@ -53,6 +54,7 @@ pub struct HostServices {
     environment: Arc<Environment>,
     file_limit: Option<NonZeroUsize>,
     pool: Arc<Pool>,
+    connections: Arc<Ledger>,
     threads: Arc<SharedThreads>,
     lease: Arc<Mutex<Option<Lease>>>,
     restrictions: Option<Arc<Restrictions>>,
@@ -104,6 +106,7 @@ impl HostServices {
             environment: Arc::new(|name| std::env::var(name).ok()),
             file_limit: None,
             pool: Arc::default(),
+            connections: Arc::default(),
             threads: Arc::default(),
             lease: Arc::default(),
             restrictions: None,
@@ -349,6 +352,21 @@ impl HostServices {
         &self.pool
     }
 
+    /// Starts to count a connection, or a pool of them, toward the host's share of open files.
+    ///
+    /// The host calls `close` when the idle connections should close. It does so from any thread,
+    /// within some call to [`PooledConnections::record`], so `close` must not block or take a lock
+    /// that is held around such a call. A request may have taken a connection in the meantime, and
+    /// must be allowed to finish.
+    #[must_use]
+    pub fn pooled_connections(
+        &self,
+        close: impl Fn() + Send + Sync + 'static,
+    ) -> PooledConnections {
+        let ledger = Arc::clone(&self.connections);
+        PooledConnections::new(ledger, self.file_limit(), Arc::new(close))
+    }
+
     /// Returns one of the host's background threads, for work that must continue while the caller's
     /// runtime is idle or gone. Keep it for the life of a connection or subscription.
     ///
@@ -384,9 +402,8 @@ impl HostServices {
         fn address<T: ?Sized>(part: &Arc<T>) -> usize {
             Arc::as_ptr(part).addr()
         }
-        // The pattern is exhaustive, so that a new service is not forgotten. `threads`, `lease` and
-        // `destination_labels` are always created together with the pool, so the pool's address
-        // identifies them too.
+        // The pattern is exhaustive, so that a new service is not forgotten. The ignored fields are
+        // always created together with the pool, so the pool's address identifies them too.
         let Self {
             claim_check,
             sink_concurrency,
@@ -400,6 +417,7 @@ impl HostServices {
             pool,
             restrictions,
             extensions,
+            connections: _,
             threads: _,
             lease: _,
             destination_labels: _,

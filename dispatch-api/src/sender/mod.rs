@@ -320,12 +320,15 @@ impl Shared {
                 tracing::warn!(%message_id, count, %error, "a send failed; retrying");
             }
 
+            let is_counted = CodeKind::of(error.code()) != CodeKind::OutOfFiles;
             last_error = Some(error);
             membership.end_attempt();
             sending.report_no_sink();
             // Boxed, to keep the futures of waiting sends small.
             Box::pin(self.target.back_off(failed, &sending.envelope, retry_at)).await;
-            sending.ctx.count_attempt();
+            if is_counted {
+                sending.ctx.count_attempt();
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod adaptive;
 pub(crate) mod channel;
 pub(crate) mod encoding;
+pub(crate) mod open_files;
 pub(crate) mod rate_limit;
 pub(crate) mod rate_limited_log;
 pub(crate) mod runtime;

@@ -93,7 +93,7 @@ groups:
           summary: A source that worked now quarantines every request. Check its secret.
 
       - alert: DispatcherNeedsAttention
-        expr: max by (job, kind) (ankusa_problems{kind=~"reload_failed|restart_required|rollout|notification_failing", level="warning"}) > 0
+        expr: max by (job, kind) (ankusa_problems{kind=~"out_of_files|reload_failed|restart_required|rollout|notification_failing", level="warning"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

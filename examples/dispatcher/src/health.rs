@@ -53,7 +53,8 @@ impl Health {
     }
 
     /// The status and body of `/ready`: 503 during shutdown or while the store has a fault, and
-    /// otherwise 200. An overloaded store is reported in `backlog`, but does not change the status.
+    /// otherwise 200. An overloaded store is reported in `backlog`, and a shortage of open files in
+    /// `files`. Neither changes the status.
     pub(crate) fn ready(&self) -> (StatusCode, Value) {
         let fault = self.store.backend().fault();
         let (code, status) = match (self.stop.deadline(), fault) {
@@ -62,10 +63,12 @@ impl Health {
             (None, None) => (StatusCode::OK, "ready"),
         };
 
+        let is_out_of_files = self.store.backend().own_notes().is_out_of_files;
         let check = |failing| if failing { "failing" } else { "ok" };
         let mut ready = json!({
             "status": status, "instance": &*self.instance, "store": check(fault.is_some()),
             "disk": check(fault == Some("no_space")), "backlog": check(self.store.backend().is_overloaded()),
+            "files": check(is_out_of_files),
         });
         if let Some(fault) = fault {
             ready["reasons"] = json!({ "store": fault });

@@ -29,6 +29,7 @@ pub mod log_sink;
 mod machine;
 mod model;
 mod notify;
+mod open_files;
 mod reload;
 mod replay;
 mod routing;

@@ -237,6 +237,7 @@ impl ClaimCheck for ObjectClaimCheck {
                     "cannot store a body at claim_check.url",
                 )
                 .with_source(error)
+                .or_out_of_files()
             })?;
         Ok(claim)
     }

@@ -19,6 +19,7 @@ use tower_service::Service as _;
 use crate::connector::{BoxError, Connector, Route, SharedStatusLine};
 use crate::proxy::Proxy;
 use crate::tls::{Tls, TlsFiles};
+use crate::usage::{Usage, Use, keeping_opened};
 
 /// The time after which an idle connection is closed. It is short because, with one endpoint per
 /// tenant, idle connections dominate the use of memory and file descriptors.
@@ -35,7 +36,8 @@ pub(crate) struct ClientSettings {
 
 /// An endpoint's response.
 pub(crate) enum Reply {
-    Parsed(Response<Incoming>),
+    /// The connection stays open while the [`Use`] exists.
+    Parsed(Response<Incoming>, Option<Use>),
     /// The status of a head that is otherwise malformed or incomplete.
     Status(u16),
 }
@@ -84,6 +86,7 @@ impl SharedClient {
                 connect_timeout,
                 proxy,
                 tls,
+                services: services.clone(),
             };
             Ok::<_, Infallible>(Self {
                 connector: Connector(Arc::new(route)),
@@ -108,8 +111,11 @@ impl SharedClient {
 
         let build = || Ok::<_, Infallible>(Arc::new(self.build_client()));
         let Ok(client) = self.pool.get(build).await;
-        match client.request(request).await {
-            Ok(response) => Ok(Reply::Parsed(response)),
+        match keeping_opened(client.request(request)).await {
+            Ok(mut response) => {
+                let usage = response.extensions_mut().remove();
+                Ok(Reply::Parsed(response, usage.map(Usage::into_response_use)))
+            }
             Err(error) => status_of_malformed_response(&error)
                 .map(Reply::Status)
                 .ok_or(error),

@@ -4,9 +4,10 @@ use std::error::Error;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dispatch_api::plugin::HostServices;
 use http::Uri;
 use http::uri::Scheme;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
@@ -22,6 +23,7 @@ use crate::addresses::{Resolver, bare_host, is_public};
 use crate::proxy::{Proxy, TunnelError};
 use crate::status_line::StatusLine;
 use crate::tls::Tls;
+use crate::usage::Counted;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -36,10 +38,11 @@ pub(crate) struct Route {
     pub(crate) proxy: Option<Proxy>,
     /// `None` if neither the endpoint nor the proxy uses TLS.
     pub(crate) tls: Option<Tls>,
+    pub(crate) services: HostServices,
 }
 
 impl Route {
-    async fn connect(&self, endpoint: &Uri) -> Result<Stream, BoxError> {
+    async fn connect(&self, endpoint: &Uri, counted: Counted) -> Result<Stream, BoxError> {
         let is_https = endpoint.scheme() == Some(&Scheme::HTTPS);
         let mut io = match &self.proxy {
             None => self.dial(endpoint, self.allow_private).await?,
@@ -59,6 +62,7 @@ impl Route {
         }
         Ok(Stream {
             io,
+            counted,
             status_line: SharedStatusLine::default(),
             is_proxied: self.proxy.is_some() && !is_https,
         })
@@ -125,8 +129,10 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, endpoint: Uri) -> Self::Future {
         let route = Arc::clone(&self.0);
+        let (counted, opening) = Counted::new(&route.services);
         Box::pin(async move {
-            let connected = timeout(route.connect_timeout, route.connect(&endpoint)).await;
+            let connected = timeout(route.connect_timeout, route.connect(&endpoint, counted)).await;
+            drop(opening);
             Ok(TokioIo::new(connected.map_err(|_| "timed out")??))
         })
     }
@@ -142,9 +148,10 @@ impl SharedStatusLine {
     }
 }
 
-/// A connection that watches for status lines.
+/// A connection that watches for status lines, and ends when the host no longer wants it.
 pub(crate) struct Stream {
     io: Box<dyn Io>,
+    counted: Counted,
     status_line: SharedStatusLine,
     /// Whether requests go to a proxy without a tunnel, and so must contain the absolute URL.
     is_proxied: bool,
@@ -155,6 +162,7 @@ impl Connection for Stream {
         Connected::new()
             .proxy(self.is_proxied)
             .extra(self.status_line.clone())
+            .extra(self.counted.0.clone())
     }
 }
 
@@ -165,7 +173,11 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        match ready!(Pin::new(&mut self.io).poll_read(cx, buffer)) {
+        let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, buffer) else {
+            // To the client, this looks as if the server had closed an idle connection.
+            return self.counted.0.poll_unwanted(cx).map(Ok);
+        };
+        match read {
             // Many servers end TLS without `close_notify`. HTTP notices a truncated message itself.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             read => read?,
@@ -189,6 +201,9 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if !self.status_line.lock().is_awaited() {
+            self.counted.0.begin_request();
+        }
         // Reset the status before the write, so that even a failed request cannot inherit the
         // status of the previous one.
         self.status_line.lock().expect_response();

@@ -58,13 +58,15 @@ pub(crate) fn no_response(error: hyper_util::client::legacy::Error) -> SinkError
         true => connect_failed(error.source(), advice),
         false => SinkError::transient(Unknown, "NoAnswer", "no response from the endpoint"),
     };
-    failure.with_source(error)
+    failure.with_source(error).or_out_of_files()
 }
 
 /// Classifies the failure of a health check, which connects without sending a request.
 pub(crate) fn unreachable(error: BoxError) -> SinkError {
     let advice = tls_cause(&*error).and_then(tls_advice);
-    connect_failed(Some(&*error), advice).with_source(error)
+    connect_failed(Some(&*error), advice)
+        .with_source(error)
+        .or_out_of_files()
 }
 
 fn connect_failed(cause: Option<&(dyn Error + 'static)>, advice: Option<&str>) -> SinkError {

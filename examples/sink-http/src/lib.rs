@@ -45,6 +45,7 @@
 //! | 404 | `EndpointNotFound` | config, retried for five minutes |
 //! | 410 | `EndpointNotFound` | config |
 //! | Any other status | `HookRefused` | transient |
+//! | The process has too many open files | `TooManyOpenFiles` | retry after, without using an attempt |
 //! | A failed connection, a rejected certificate or tunnel, or a host with only private addresses | `ConnectFailed` | transient |
 //! | A timeout, or a connection that closed before the response | `NoAnswer` | transient |
 //!
@@ -66,7 +67,11 @@
 //! ## Connections, proxies and certificates
 //!
 //! The sink replaces its connections after 60 seconds, so that it follows DNS changes even while it
-//! is busy.
+//! is busy. If the host's connections take much of the process's limit of open files, idle ones are
+//! closed early.
+//!
+//! Requests in flight are not limited across sinks. If enough endpoints hang, their requests can
+//! use up the files, and delay the deliveries to healthy endpoints until those requests time out.
 //!
 //! With a `proxy`, the sink reaches an `https` endpoint through `CONNECT`. Unless `allow_private`
 //! is set, the sink still rejects a name that it resolves to a private address. However, the proxy
@@ -91,6 +96,7 @@ mod status_line;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod usage;
 
 use dispatch_api::plugin::SinkPlugin;
 

@@ -310,7 +310,7 @@ impl Publish for HttpPublisher {
 
         let sent = timeout_at(deadline, self.client.send(request)).await;
         let (status, headers, body) = match sent.map_err(|_| timed_out())?.map_err(no_response)? {
-            Reply::Parsed(response) => {
+            Reply::Parsed(response, _in_use) => {
                 let (head, body) = response.into_parts();
                 (
                     head.status.as_u16(),

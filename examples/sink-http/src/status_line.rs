@@ -49,6 +49,11 @@ impl StatusLine {
         }
     }
 
+    /// Whether a request has been written, and its final status has not arrived.
+    pub(crate) fn is_awaited(&self) -> bool {
+        matches!(self, Self::Reading(_) | Self::Interim { .. })
+    }
+
     pub(crate) fn status(&self) -> Option<u16> {
         match self {
             Self::Final(status) => Some(*status),

@@ -175,6 +175,7 @@ pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
         Some(source) => error.with_source(source),
         None => error,
     }
+    .or_out_of_files()
 }
 
 /// Returns the error for a record whose batch failed, and which librdkafka does not send again
@@ -217,6 +218,7 @@ pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
          max.in.flight is at most 5, and that session.timeout.ms does not exceed \
          max.poll.interval.ms",
     )
+    .or_out_of_files()
 }
 
 /// Returns the error for a request that had no response by its deadline.

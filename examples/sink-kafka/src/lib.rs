@@ -61,6 +61,7 @@
 //! | `ConnectionLost` | transient | Check the brokers and the network. The outcome is unknown. |
 //! | `BrokerError` | transient | Send the record again. A few sends can fail in this way while a topic is new or a leader changes. The outcome is unknown. |
 //! | `ProducerReplaced` | transient | The next delivery uses a new producer. The outcome is unknown if the record had been sent. |
+//! | `TooManyOpenFiles` | retry after | Raise the process's limit of open files. A dispatcher uses no attempt. |
 //! | `ConnectFailed` | transient | Check `brokers`, their `advertised.listeners`, the network, `security.protocol` and the certificates. |
 //! | `DeadlinePassed` | transient | The deadline passed before the record was sent. |
 //! | `SinkClosed` | transient | The sink has been drained. Deliver to its replacement. |

@@ -252,6 +252,7 @@ pub(crate) fn not_connected(error: ConnectError) -> SinkError {
         ),
     }
     .with_source(error)
+    .or_out_of_files()
 }
 
 /// Returns whether the cause of a TLS error is in the options: unusable root certificates, or an

@@ -40,6 +40,7 @@
 //! | `UnexpectedReply` | transient | Another subscriber responds on the subject. The outcome is unknown. |
 //! | `Timeout` | transient | The stream did not acknowledge the message in time. The outcome is unknown. |
 //! | `ConnectionLost` | transient | The connection closed. The outcome is unknown if the message had been sent. |
+//! | `TooManyOpenFiles` | retry after | Raise the process's limit of open files. A dispatcher uses no attempt. |
 //! | `ConnectFailed` | transient | Check `servers`, the network and the server's certificate. |
 //! | `DeadlinePassed` | transient | The deadline passed before the message was sent. |
 //! | `SinkClosed` | transient | The sink has been drained. Deliver to its replacement. |

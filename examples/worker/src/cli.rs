@@ -92,6 +92,9 @@ async fn execute(args: &Args) -> anyhow::Result<bool> {
     if args.schema {
         return Ok(print(&format!("{:#}\n", config::schemas(&registry))) == Exit::Done);
     }
+
+    // Plugins read the limit when they build a source.
+    file_limit::raise();
     let path = &args.config;
     let config = Config::load(path, &registry, &HostServices::new());
     let config = config.map_err(|problems| anyhow!(problems_in(path, &problems)))?;
@@ -114,7 +117,6 @@ fn drain_time(source: &SourceConfig) -> Duration {
 }
 
 async fn consume(args: &Args, config: Config) -> anyhow::Result<bool> {
-    file_limit::raise();
     let signals = Signals::listen().context("cannot listen for signals")?;
 
     let health = Health::default();

@@ -220,6 +220,7 @@ impl Client {
         match error {
             HttpError::NoClient(problems) => {
                 SinkError::transient(Outcome::NotStored, "ConnectFailed", problems.to_string())
+                    .or_out_of_files()
             }
             HttpError::NoReply(error) if error.is_timeout() => {
                 self.timed_out(progress).with_source(error)
@@ -232,7 +233,8 @@ impl Client {
                      http.proxy and http.root_certificates"
                 ),
             )
-            .with_source(error),
+            .with_source(error)
+            .or_out_of_files(),
             HttpError::NoReply(error) => SinkError::transient(
                 outcome(progress),
                 "ConnectionLost",

@@ -1,5 +1,6 @@
 //! The HTTP transport: its settings, connection pools, and one POST request.
 
+mod counted;
 mod roots;
 
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use http_body::{Body, Frame, SizeHint};
 use reqwest::{ClientBuilder, Method, Proxy, Request, redirect, retry};
 use url::Url;
 
+use self::counted::{Checkout, CountedClient, MaxIdle};
 use self::roots::Roots;
 use crate::credentials::{AssumeRole, Credentials};
 
@@ -54,6 +56,7 @@ impl Connection {
 pub(crate) struct HttpSettings {
     pub(crate) proxy: Option<Url>,
     pub(crate) pool_max_idle_per_host: usize,
+    pub(crate) is_max_idle_configured: bool,
     pub(crate) pool_idle_timeout: Duration,
     pub(crate) root_certificates: Vec<PathBuf>,
 }
@@ -105,11 +108,13 @@ impl HttpReply {
     }
 }
 
-/// A connection pool, which all sinks and sources of a host with equal settings share.
+/// A connection pool, which all sinks and sources of a host with equal settings and the same
+/// endpoint share.
 pub(crate) struct HttpPool {
     settings: PoolSettings,
     roots: Arc<Roots>,
-    clients: PerRuntimeClient<reqwest::Client>,
+    clients: PerRuntimeClient<Arc<CountedClient>>,
+    services: HostServices,
     /// Equal for pools with equal settings and certificates.
     pub(crate) identity: String,
 }
@@ -120,7 +125,7 @@ struct PoolSettings {
     proxy: Option<Proxy>,
     connect_timeout: Duration,
     idle_timeout: Duration,
-    max_idle_per_host: usize,
+    max_idle: MaxIdle,
 }
 
 impl fmt::Debug for HttpPool {
@@ -149,16 +154,21 @@ impl HttpPool {
             roots.key
         );
 
-        services.pool().get_or_try_create(&identity, || {
+        // Each endpoint has its own client, so that its idle connections can be closed separately.
+        let key = format!("{} {identity}", connection.endpoint());
+        services.pool().get_or_try_create(&key, || {
             let settings = PoolSettings {
                 needs_tls,
                 proxy: http.proxy_with(Proxy::all)?,
                 connect_timeout: *timeout,
                 idle_timeout: http.pool_idle_timeout,
-                max_idle_per_host: http.pool_max_idle_per_host,
+                max_idle: match http.is_max_idle_configured {
+                    true => MaxIdle::Configured(http.pool_max_idle_per_host),
+                    false => MaxIdle::Default(http.pool_max_idle_per_host),
+                },
             };
-            let pool = Self::new(settings, roots, &identity);
-            pool.build_client()?;
+            let pool = Self::new(settings, roots, &identity, services);
+            pool.build_client(0)?;
             Ok(pool)
         })
     }
@@ -179,9 +189,14 @@ impl HttpPool {
                 // The AWS SDK's default. Its read timeout of 1 s also applies to instance metadata.
                 connect_timeout: Duration::from_millis(3_100),
                 idle_timeout: Duration::from_secs(5),
-                max_idle_per_host: usize::MAX,
+                max_idle: MaxIdle::Default(usize::MAX),
             };
-            Ok(Self::new(settings, Arc::clone(&self.roots), &identity))
+            Ok(Self::new(
+                settings,
+                Arc::clone(&self.roots),
+                &identity,
+                services,
+            ))
         })
     }
 
@@ -194,29 +209,39 @@ impl HttpPool {
             self.settings.clone(),
             Arc::clone(&self.roots),
             &self.identity,
+            &self.services,
         )
     }
 
-    fn new(settings: PoolSettings, roots: Arc<Roots>, identity: &str) -> Self {
+    fn new(
+        settings: PoolSettings,
+        roots: Arc<Roots>,
+        identity: &str,
+        services: &HostServices,
+    ) -> Self {
         Self {
             settings,
             roots,
             clients: PerRuntimeClient::new(),
+            services: services.clone(),
             identity: identity.to_owned(),
         }
     }
 
-    /// Returns the client of the current runtime.
-    pub(crate) async fn client(&self) -> Result<reqwest::Client, Problems> {
-        self.clients.get(|| self.build_client()).await
+    /// Returns the client of the current runtime, for one request.
+    pub(crate) async fn checkout(&self) -> Result<Checkout, Problems> {
+        let build = |max_idle| self.build_client(max_idle);
+        let count = || CountedClient::new(self.settings.max_idle, &self.services, build);
+        self.clients.get(count).await?.checkout(build)
     }
 
-    fn build_client(&self) -> Result<reqwest::Client, Problems> {
+    fn build_client(&self, max_idle: usize) -> Result<reqwest::Client, Problems> {
+        let builder = || self.settings.builder().pool_max_idle_per_host(max_idle);
         if self.settings.needs_tls {
-            return self.roots.client(|| self.settings.builder());
+            return self.roots.client(builder);
         }
         // Without TLS, the system need not have certificates.
-        let client = self.settings.builder().tls_certs_only([]).build();
+        let client = builder().tls_certs_only([]).build();
         client.map_err(|error| problem("http", "cannot create a client", error))
     }
 
@@ -238,8 +263,8 @@ impl HttpPool {
             progress: progress.clone(),
         }));
 
-        let client = self.client().await.map_err(HttpError::NoClient)?;
-        let sent = client.execute(request).await;
+        let checkout = self.checkout().await.map_err(HttpError::NoClient)?;
+        let sent = checkout.client.execute(request).await;
         let mut response = sent.map_err(|error| HttpError::NoReply(error.without_url()))?;
 
         let length = response.content_length().map(usize::try_from);
@@ -326,8 +351,7 @@ impl PoolSettings {
             .no_proxy()
             .tcp_nodelay(true)
             .connect_timeout(self.connect_timeout)
-            .pool_idle_timeout(self.idle_timeout)
-            .pool_max_idle_per_host(self.max_idle_per_host);
+            .pool_idle_timeout(self.idle_timeout);
         match &self.proxy {
             Some(proxy) => builder.proxy(proxy.clone()),
             None => builder,

@@ -284,7 +284,9 @@ impl Shared {
 
     async fn load(&self) -> Result<Credentials, SinkError> {
         let loaded = AssertUnwindSafe(self.source.load()).catch_unwind().await;
-        let credentials = loaded.map_err(|_| unavailable("the credential provider panicked"))??;
+        let loaded = loaded.map_err(|_| unavailable("the credential provider panicked"))?;
+        // The SDK takes a file that it cannot open for a missing one.
+        let credentials = loaded.map_err(SinkError::or_out_of_files)?;
         credentials
             .validate(self.services.now())
             .map_err(unavailable)?;

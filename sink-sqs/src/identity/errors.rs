@@ -73,7 +73,8 @@ pub(super) fn provider_failed(error: &CredentialsError, provider: &str) -> SinkE
         ) => in_full(),
         (None, _) => "its error is withheld because it may contain secrets".to_owned(),
     };
-    unavailable(format!("{HOST_STEP} from {provider}: {why}"))
+    let failure = unavailable(format!("{HOST_STEP} from {provider}: {why}"));
+    or_out_of_files(failure, os_error(error))
 }
 
 /// The SDK has no type for these errors, so only their texts identify them.
@@ -92,6 +93,20 @@ pub(super) fn io_cause(error: &dyn Error) -> Option<String> {
     Some(ErrorChain(cause).to_string())
 }
 
+/// The operating system's number for the file or network error that caused `error`.
+pub(super) fn os_error(error: &dyn Error) -> Option<i32> {
+    causes(error).find_map(|it| it.downcast_ref::<std::io::Error>()?.raw_os_error())
+}
+
+/// Like [`SinkError::or_out_of_files`], for an error that omits its causes to protect secrets.
+fn or_out_of_files(error: SinkError, os_error: Option<i32>) -> SinkError {
+    let cause = os_error.map(std::io::Error::from_raw_os_error);
+    let replaced = cause.map(|cause| error.clone().with_source(cause).or_out_of_files());
+    replaced
+        .filter(|it| it.code() != error.code())
+        .unwrap_or(error)
+}
+
 /// A failed request to STS.
 #[derive(Debug)]
 pub(super) struct StsError {
@@ -99,6 +114,7 @@ pub(super) struct StsError {
     pub(super) code: String,
     pub(super) text: String,
     pub(super) request_id: Option<String>,
+    pub(super) os_error: Option<i32>,
 }
 
 impl StsError {
@@ -107,6 +123,7 @@ impl StsError {
             code: String::new(),
             text: text.into(),
             request_id: None,
+            os_error: None,
         }
     }
 
@@ -116,6 +133,7 @@ impl StsError {
 
     pub(super) fn into_error(self, step: &str, hint: &str) -> SinkError {
         let error = unavailable(format!("{step}: {}{hint}", self.text));
+        let error = or_out_of_files(error, self.os_error);
         match self.request_id {
             Some(id) => error.with_request_id(id),
             None => error,

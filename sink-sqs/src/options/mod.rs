@@ -234,7 +234,8 @@ pub struct HttpOptions {
     /// environment's proxy variables.
     pub proxy: Option<String>,
     /// The maximum number of idle connections per host. 0 to 1024. Default: 1024 for a queue
-    /// source and for an application's sink, and 64 for any other sink.
+    /// source and for an application's sink, and 64 for any other sink, or fewer if the process's
+    /// limit of open files is low.
     #[schemars(range(min = 0, max = 1_024))]
     pub pool_max_idle_per_host: Option<u64>,
     /// The time in milliseconds after which an idle connection is closed. 1 to 60000. Default:
@@ -563,6 +564,7 @@ fn http(options: Option<&HttpOptions>, problems: &mut Problems) -> HttpSettings 
     HttpSettings {
         proxy: parsed("http.proxy", &options.proxy, parse, problems),
         pool_max_idle_per_host: size(options.pool_max_idle_per_host, 64),
+        is_max_idle_configured: options.pool_max_idle_per_host.is_some(),
         pool_idle_timeout: Duration::from_millis(options.pool_idle_timeout_ms.unwrap_or(20_000)),
         root_certificates: roots.into_iter().map(PathBuf::from).collect(),
     }

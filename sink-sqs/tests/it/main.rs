@@ -37,6 +37,7 @@ mod handle;
 mod host_identity;
 mod managing;
 mod onboarding;
+mod open_files;
 mod plain;
 mod public_api;
 mod queue_options;

@@ -5,6 +5,7 @@ mod containment;
 mod deduplication;
 mod failing;
 mod limits;
+mod open_files;
 mod order;
 mod pausing;
 mod routing;

@@ -24,6 +24,9 @@ pub(crate) struct Notes {
     /// When the store last rejected a hook, unless an outage was the cause. A store that is short of
     /// space, for example, rejects only the large hooks.
     pub(crate) rejected_while_writable_at: Option<i64>,
+    /// The process has recently had too many open files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_out_of_files: bool,
     /// The sources whose hooks were all filtered, with their number. Set only for publication.
     pub(crate) filtered_sources: BTreeMap<String, u64>,
     /// The node has `dispatch.paused`. Set only for publication.

@@ -22,7 +22,7 @@ use host_common::traces;
 use serde_json::json;
 
 use self::args::{Cli, Command, parser};
-use crate::{admin, config, store};
+use crate::{admin, config, open_files, store};
 
 /// Runs the `dispatcher` command line with every plugin that is linked into the program.
 ///
@@ -63,6 +63,7 @@ pub async fn run(cli: Cli) -> Exit {
         Command::Listen(_) => log_errors(cli.log),
         _ => log(cli.log),
     }
+    open_files::raise_limit();
     let registry = match Registry::linked() {
         Ok(registry) => registry,
         Err(error) => return could_not_start(&error),

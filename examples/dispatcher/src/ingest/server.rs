@@ -10,7 +10,6 @@ use arc_swap::ArcSwap;
 use dispatch_api::dispatch::Stop;
 use dispatch_api::plugin::{HostServices, RateLimitedLog};
 use dispatch_api::routes::TenantRoutes;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
@@ -20,6 +19,7 @@ use super::service::Ingest;
 use super::settings::HttpSettings;
 use super::sources::Sources;
 use crate::health::Health;
+use crate::open_files;
 use crate::store::Store;
 
 /// A listener for [`Ingest`], with connection limits, health checks and graceful shutdown.
@@ -88,7 +88,7 @@ impl Capture {
             health,
         } = self;
         let drain_delay = ingest.0.settings.drain_delay;
-        let most = most_connections(ingest.0.settings.max_connections);
+        let most = most_connections(ingest.0.settings.max_connections, &ingest.0.services);
         let server = Arc::new(Server {
             ingest,
             health,
@@ -144,18 +144,11 @@ async fn free_slot(slots: &Arc<Semaphore>, server: &Server) -> Option<OwnedSemap
 
 /// As many as wanted, if the process may open that many files beside those of the store and the
 /// sinks.
-fn most_connections(wanted: usize) -> u32 {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    let files = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
-        Err(_) => limit.current,
-    };
-    let most = files.map_or(u64::MAX, |files: u64| files - files.min(512) / 2);
-    u32::try_from(most.min(wanted as u64)).unwrap_or(u32::MAX)
+fn most_connections(wanted: usize, services: &HostServices) -> u32 {
+    // A program that embeds the listener may not have raised the limit.
+    open_files::raise_limit();
+    let most = wanted.min(open_files::listener_share(services.file_limit()));
+    u32::try_from(most).unwrap_or(u32::MAX)
 }
 
 async fn accept(listener: &TcpListener) -> TcpStream {

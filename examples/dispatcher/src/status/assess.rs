@@ -243,7 +243,13 @@ mod tests {
     fn each_condition_has_its_kind_and_level() {
         use Level::{Critical, Warning};
         type Case = (fn(&mut Snapshot), Kind, Level, &'static str);
-        let cases: [Case; 7] = [
+        let cases: [Case; 8] = [
+            (
+                |it| peer(it).is_out_of_files = true,
+                Kind::OutOfFiles,
+                Warning,
+                "too many open files on node 7",
+            ),
             (
                 |it| it.records = None,
                 Kind::StatusIncomplete,

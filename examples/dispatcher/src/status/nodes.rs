@@ -1,4 +1,5 @@
-//! The problems that nodes note about themselves: their file, their definitions and the sinks of `[notify]`.
+//! The problems that nodes note about themselves: their open files, their configuration file, their
+//! definitions and the sinks of `[notify]`.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +16,14 @@ pub(super) fn problems(notes: &NotesByNode, broken: &[Broken]) -> Vec<Problem> {
     let failing = sinks
         .into_iter()
         .filter_map(|sink| failing_notifications(notes, sink));
-    let of_file = [
+    let of_node = [
+        out_of_files(notes),
         failed_reload(notes),
         pending_restart(notes),
         pending_reload(notes),
         broken_elsewhere(notes, broken),
     ];
-    of_file.into_iter().flatten().chain(failing).collect()
+    of_node.into_iter().flatten().chain(failing).collect()
 }
 
 /// Notifications bypass the store, so the sink's own state does not show their failures.
@@ -47,6 +49,17 @@ fn on_nodes(notes: &NotesByNode, is_affected: impl Fn(&Notes) -> bool) -> String
         1 => format!(" on node {}", ids[0]),
         count => format!(" on nodes {}", names(ids, count)),
     }
+}
+
+fn out_of_files(notes: &NotesByNode) -> Option<Problem> {
+    let summary = format!(
+        "The service has too many open files{}, so deliveries and new connections are delayed.",
+        on_nodes(notes, |it| it.is_out_of_files)
+    );
+    let advice = "Raise its hard limit of open files, such as systemd's LimitNOFILE, and restart it. \
+                  The delayed deliveries use no attempts.";
+    let is_affected = notes.values().any(|it| it.is_out_of_files);
+    is_affected.then(|| Problem::new(Kind::OutOfFiles, Level::Warning, summary, advice))
 }
 
 fn failed_reload(notes: &NotesByNode) -> Option<Problem> {

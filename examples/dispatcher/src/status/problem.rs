@@ -126,6 +126,7 @@ pub(crate) enum ProblemKind {
     Draining,
     Broken,
     DeliveryPaused,
+    OutOfFiles,
     SinkDown,
     NodeFailing,
     TenantsFailing,

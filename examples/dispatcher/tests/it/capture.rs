@@ -261,7 +261,7 @@ async fn every_request_gets_the_answer_that_its_sender_acts_on() {
         (get("/webhooks/open"), r#"405 Method Not Allowed | allow: POST | {"error":"method_not_allowed"}"#),
         (get("/webhooks/gone"), r#"404 Not Found | {"error":"not_found"}"#),
         (get("/health"), health),
-        (get("/ready"), r#"200 OK | {"backlog":"ok","disk":"ok","instance":"yard","status":"ready","store":"ok"}"#),
+        (get("/ready"), r#"200 OK | {"backlog":"ok","disk":"ok","files":"ok","instance":"yard","status":"ready","store":"ok"}"#),
         // Bodies. This client writes all of a request before it reads.
         (post("/webhooks/open", "", &"x".repeat(30_000_000)), too_large),
         (post("/webhooks/open", "", &format!("{BODY} ")), too_large),
@@ -441,7 +441,7 @@ async fn sources_are_swapped_while_it_runs_and_a_stop_lets_requests_end() {
     let idle = host.connect("").await;
     let clock = StoppedClock::new();
     host.stop.by(Instant::now() + 2 * HANG_TIMEOUT);
-    let draining = r#"503 Service Unavailable | retry-after: 1 | {"backlog":"ok","disk":"ok","instance":"yard","status":"draining","store":"ok"}"#;
+    let draining = r#"503 Service Unavailable | retry-after: 1 | {"backlog":"ok","disk":"ok","files":"ok","instance":"yard","status":"draining","store":"ok"}"#;
     assert_eq!(host.ask(get("/ready")).await, draining);
     drop(clock);
 

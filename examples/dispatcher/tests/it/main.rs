@@ -14,6 +14,7 @@ mod containment;
 mod disk;
 #[path = "../../../host-common/tests/shared/machine.rs"]
 mod machine;
+mod open_files;
 mod operate;
 mod postgres;
 mod routing;

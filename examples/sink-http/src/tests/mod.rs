@@ -1,6 +1,7 @@
 //! Tests the sink's requests and its handling of responses against a loopback endpoint.
 
 mod heads;
+mod idle;
 mod networks;
 
 use std::sync::{Arc, Mutex};

@@ -58,10 +58,10 @@ impl Connector {
         let mut request = reqwest::Request::try_from(request).map_err(failed)?;
         *request.timeout_mut() = self.read_timeout;
 
-        let client = self.pool.client().await.map_err(|problems| {
+        let checkout = self.pool.checkout().await.map_err(|problems| {
             ConnectorError::user(std::io::Error::other(problems.to_string()).into())
         })?;
-        let response = client.execute(request).await.map_err(failed)?;
+        let response = checkout.client.execute(request).await.map_err(failed)?;
 
         if let Ok(mut last) = self.last_error_response.lock() {
             let (server, status) = (

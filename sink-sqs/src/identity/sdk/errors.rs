@@ -13,7 +13,7 @@ use dispatch_api::{Outcome, SinkError};
 
 use super::files::syntax_advice;
 use crate::identity::errors::{
-    HOST_STEP, StsError, causes, invalid_credentials, io_cause, provider_failed,
+    HOST_STEP, StsError, causes, invalid_credentials, io_cause, os_error, provider_failed,
 };
 
 /// The kinds of policy that AWS names as the cause of a denial.
@@ -106,7 +106,10 @@ pub(super) fn assume_role_failed(error: &SdkError<AssumeRoleError>) -> StsError 
         (None, Some(response)) => format!("unexpected response with status {}", response.status()),
         (None, None) => format!("{error}: check the STS endpoint and the region"),
     };
-    StsError::new(format!("sts:AssumeRole failed: {why}{}", endpoint_hint()))
+    StsError {
+        os_error: os_error(error),
+        ..StsError::new(format!("sts:AssumeRole failed: {why}{}", endpoint_hint()))
+    }
 }
 
 /// Explains why the SDK could not choose an endpoint. These messages are constants of the SDK.
@@ -143,6 +146,7 @@ fn rejected(operation: &str, error: &ErrorMetadata) -> StsError {
     }
 
     StsError {
+        os_error: None,
         code,
         text: text + endpoint_hint(),
         request_id: error.request_id().map(|id| shown(id, 128)),
