@@ -12,8 +12,10 @@ use http::uri::Scheme;
 use http::{Extensions, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio::time::sleep;
 use tower_service::Service as _;
 
 use crate::connector::{BoxError, Connector, Route, SharedStatusLine};
@@ -24,6 +26,9 @@ use crate::usage::{Usage, Use, keeping_opened};
 /// The time after which an idle connection is closed. It is short because, with one endpoint per
 /// tenant, idle connections dominate the use of memory and file descriptors.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time after which a request first checks whether it is [`stranded`]. It then doubles.
+const STRANDED_CHECK_DELAY: Duration = Duration::from_millis(50);
 
 /// Everything that distinguishes one client from another. Headers are per request.
 pub(crate) struct ClientSettings {
@@ -111,7 +116,17 @@ impl SharedClient {
 
         let build = || Ok::<_, Infallible>(Arc::new(self.build_client()));
         let Ok(client) = self.pool.get(build).await;
-        match keeping_opened(client.request(request)).await {
+        let result = loop {
+            let mut request = request.clone();
+            let connection = capture_connection(&mut request);
+            tokio::select! {
+                biased;
+                result = keeping_opened(client.request(request)) => break result,
+                () = stranded(&connection) => {}
+            }
+        };
+
+        match result {
             Ok(mut response) => {
                 let usage = response.extensions_mut().remove();
                 Ok(Reply::Parsed(response, usage.map(Usage::into_response_use)))
@@ -137,6 +152,26 @@ impl SharedClient {
             .http1_allow_spaces_after_header_name_in_responses(true)
             .http1_ignore_invalid_headers_in_responses(true)
             .build(self.connector.clone())
+    }
+}
+
+/// Completes if a request waits for a connection that the host has closed, and so was not sent.
+///
+/// The client normally moves such a request to another connection. It loses the request if one
+/// thread queues it at the moment when another thread drops the connection.
+async fn stranded(connection: &CaptureConnection) {
+    let mut delay = STRANDED_CHECK_DELAY;
+    loop {
+        sleep(delay).await;
+        delay = delay.saturating_mul(2);
+
+        let mut extras = Extensions::new();
+        if let Some(connected) = &*connection.connection_metadata() {
+            connected.get_extras(&mut extras);
+        }
+        if extras.get().is_some_and(Usage::was_closed_idle) {
+            return;
+        }
     }
 }
 

@@ -202,8 +202,12 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if !self.status_line.lock().is_awaited() {
+            if self.counted.0.was_closed_idle() {
+                return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+            }
             self.counted.0.begin_request();
         }
+
         // Reset the status before the write, so that even a failed request cannot inherit the
         // status of the previous one.
         self.status_line.lock().expect_response();

@@ -32,6 +32,7 @@ struct State {
     uses: usize,
     /// `None` once the connection has closed.
     counted: Option<PooledConnections>,
+    was_closed_idle: bool,
 }
 
 /// The host's request to close a connection.
@@ -55,6 +56,7 @@ impl Counted {
         let state = State {
             uses: 0,
             counted: Some(services.pooled_connections(move || signal.set())),
+            was_closed_idle: false,
         };
         let usage = Usage {
             state: Arc::new(Mutex::new(state)),
@@ -98,10 +100,17 @@ impl Usage {
     /// Completes when the connection is idle and the host wants it closed.
     pub(crate) fn poll_unwanted(&self, cx: &mut Context<'_>) -> Poll<()> {
         *lock(&self.unwanted.reader) = Some(cx.waker().clone());
-        match self.unwanted.is_set.load(Ordering::SeqCst) && lock(&self.state).uses == 0 {
+        let mut state = lock(&self.state);
+        state.was_closed_idle |= state.uses == 0 && self.unwanted.is_set.load(Ordering::SeqCst);
+        match state.was_closed_idle {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
+    }
+
+    /// Whether the host has closed the connection. A request that still waits for it was not sent.
+    pub(crate) fn was_closed_idle(&self) -> bool {
+        lock(&self.state).was_closed_idle
     }
 }
 

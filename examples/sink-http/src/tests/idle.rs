@@ -102,7 +102,7 @@ async fn a_low_limit_closes_the_oldest_connections_and_a_busy_host_keeps_its_own
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 6)]
 async fn closing_fails_no_request_and_cuts_no_body_and_a_burst_returns_its_files() {
     // With this limit, each connection is unwanted as soon as it is idle.
     let (services, counts) = (services_with(2), Arc::default());
@@ -113,13 +113,13 @@ async fn closing_fails_no_request_and_cuts_no_body_and_a_burst_returns_its_files
 
     for sink in sinks.iter().cycle().take(12).cloned() {
         senders.spawn(async move {
-            for _ in 0..25 {
+            for _ in 0..100 {
                 send(&sink).await;
             }
         });
     }
     senders.join_all().await;
 
-    assert_eq!(counts.requests.load(SeqCst), 300);
+    assert_eq!(counts.requests.load(SeqCst), 1_200);
     open_at_most(1, &counts).await;
 }
