@@ -1,13 +1,15 @@
 //! Lets only a source that the store still has answer a request.
 //!
-//! The store checks that when it inserts a hook. Before any other final response, such as 401, the
-//! node reads the stored sources. If the source is outdated, the request starts again from its URL.
+//! The store checks that when it inserts a hook. Before any other response that depends on the source,
+//! such as 401, the node reads the stored sources. If the source is outdated, the request starts
+//! again from its URL.
 
 use std::sync::Arc;
 
 use super::http::Deferral;
 use super::service::Intake;
 use super::sources::Endpoint;
+use crate::model::{Arrival, Lives as _};
 use crate::store::StoreError;
 
 /// Why a source has not answered a request. Nothing was stored.
@@ -59,17 +61,29 @@ impl Intake {
     }
 
     /// Checks the source before a response that stores no hook. Many senders do not retry after 401.
-    pub(super) async fn confirm(&self, endpoint: &Endpoint, path: &str) -> Result<(), Unanswered> {
-        // The URL of an API-managed source names its tenant.
-        let names_tenant = |name: &str| name.contains(['/', '.']);
-        if self.has_peers() && self.below_prefix(path).is_some_and(names_tenant) {
+    pub(super) async fn confirm(
+        &self,
+        endpoint: &Endpoint,
+        path: &str,
+        arrival: Arrival,
+    ) -> Result<(), Unanswered> {
+        if self.may_change_elsewhere(path) {
             self.read_sources().await?;
         }
 
-        match self.is_replaced(endpoint, path) {
+        // A request for an earlier tenant must not enter the quarantine of this one.
+        let life = self.store.router().state.life(&endpoint.tenant);
+        match self.is_replaced(endpoint, path) || arrival.precedes(life) {
             true => Err(Unanswered::Outdated),
             false => Ok(()),
         }
+    }
+
+    /// Whether another node can replace the source at this path. The URL of an API-managed source
+    /// names its tenant.
+    pub(super) fn may_change_elsewhere(&self, path: &str) -> bool {
+        let names_tenant = |name: &str| name.contains(['/', '.']);
+        self.has_peers() && self.below_prefix(path).is_some_and(names_tenant)
     }
 
     fn is_replaced(&self, endpoint: &Endpoint, path: &str) -> bool {

@@ -26,7 +26,8 @@ pub(crate) struct RawHttp {
     /// The largest request body in bytes, 1 to 128 MiB. Default: 8,000,000.
     max_body_bytes: Option<usize>,
     /// The maximum number of open connections, 1 to 1,000,000. At the limit, the one that has been
-    /// idle longest is closed for a new one. Default: 20,000.
+    /// idle longest is closed for a new one. The limit of open files can reduce it to between a quarter
+    /// and a half of that limit. Default: 20,000.
     #[schemars(range(min = 1, max = 1_000_000))]
     max_connections: Option<usize>,
     /// How long a connection stays open between requests, in milliseconds, up to 24 hours. It must

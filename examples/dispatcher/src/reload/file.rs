@@ -109,7 +109,9 @@ impl Live {
         }
 
         let definitions = Arc::clone(&config.definitions);
-        let reused = self.prepare_names(&definitions).await?;
+        let reused = self.reused_by(&definitions).await?;
+        self.check_inbox(&reused).await?;
+        self.prepare_names(&reused).await?;
         let change = update::full_change(&mut config, &catalog, writer.applied.revision);
 
         // Neither the old routes nor the new ones deliver unless their own file says so.

@@ -81,7 +81,7 @@ impl Live {
     ) -> Result<SourceChange, ChangeError> {
         let (live, key) = (self.clone(), source_key(tenant, name)?);
         let plan = detached(async move {
-            let writer = live.writer().await?;
+            let writer = live.writer_for(&key.tenant).await?;
             let plan = live.plan_source(&writer, &key, spec, expect).await?;
             let source = live.view_of(&key, plan.spec, plan.compiled.warnings());
             let mut source = source.ok_or_else(|| live.missing_source(&key))?;
@@ -107,7 +107,7 @@ impl Live {
         spec: Spec,
         expect: Expect,
     ) -> Result<SourceView, ChangeError> {
-        let mut writer = self.writer().await?;
+        let mut writer = self.writer_for(&key.tenant).await?;
         let plan = self.plan_source(&writer, &key, spec, expect).await?;
         if !writer.put(&key, &plan.spec, expect).await? {
             return Err(self.unmet(&key, expect));

@@ -87,7 +87,7 @@ impl Live {
     ) -> Result<TenantChange, ChangeError> {
         let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
         detached(async move {
-            let mut writer = live.writer().await?;
+            let mut writer = live.writer_for(&key.tenant).await?;
             let plan = live.plan(&writer, &key, spec).await?;
             writer.put(&key, &plan.spec, Expect::Any).await?;
             let created = plan.report.created;
@@ -104,7 +104,10 @@ impl Live {
         spec: Spec,
     ) -> Result<TenantChange, ChangeError> {
         let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
-        let plan = detached(async move { live.plan(&live.writer().await?, &key, spec).await });
+        let plan = detached(async move {
+            live.plan(&live.writer_for(&key.tenant).await?, &key, spec)
+                .await
+        });
         let mut plan = plan.await?;
         let checks = self.check_change(tenant, plan.compiled).await;
         let warnings = checks.iter().flat_map(SinkCheck::labelled_warnings);

@@ -29,7 +29,8 @@ async fn a_shortage_of_files_is_reported_until_it_ends_and_dead_letters_nothing(
     let status = format!("{}/v1/status", service.admin);
     let problem = async || get(&client, &status).await["problems"][0]["kind"].clone();
     assert_eq!(get(&client, &ready).await["files"], "ok");
-    assert_eq!(problem().await, Value::Null);
+    let before = support::complete(async || get(&client, &status).await).await;
+    assert_eq!(before["level"], "ok");
 
     let mut held = Vec::new();
     for _ in 0..FILE_LIMIT {

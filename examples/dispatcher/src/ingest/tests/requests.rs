@@ -1,5 +1,6 @@
 use std::convert::Infallible;
 use std::io::Write as _;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -12,6 +13,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
 
 use super::{Host, assert_response};
+use crate::model::{ConfigKey, Expect, Revision, Spec};
 use crate::wait::until;
 
 const SHOP: &str = "
@@ -233,4 +235,38 @@ async fn the_router_works_inside_another_application() {
     }
     let health = client.get(format!("{base}/health")).send().await.unwrap();
     assert_eq!(health.text().await.unwrap(), "own");
+}
+
+#[tokio::test]
+async fn a_request_that_starts_again_is_charged_once_to_its_rate_limit() {
+    let host = Host::new(
+        "sources.open.sinks = ['main']\nrate_limits.default = { rate = 0.001, burst = 1 }",
+    );
+    let (store, sources) = (
+        host.ingest.0.store.backend(),
+        host.ingest.0.sources.load_full(),
+    );
+    let latest = async || {
+        store
+            .config_changes(Revision::default())
+            .await
+            .unwrap()
+            .revision
+    };
+    sources.set_revision(latest().await);
+
+    let key = ConfigKey::source("default", "open");
+    store
+        .put_config(&key, &Spec::new(), Expect::Any)
+        .await
+        .unwrap();
+    let (revision, table) = (latest().await, Arc::clone(&sources));
+    host.ingest.refresh_with(move || {
+        table.set_revision(revision);
+        Box::pin(async { true })
+    });
+
+    assert_response(&host.post("open", "1").await, 201, "accepted");
+    assert_eq!(sources.revision(), Some(revision), "it has started again");
+    assert_response(&host.post("open", "2").await, 429, "rate_limited");
 }

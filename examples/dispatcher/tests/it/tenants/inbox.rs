@@ -1,7 +1,10 @@
 //! The reuse of a name while its earlier tenant's hooks may still be in the inbox.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::json;
+use tokio::time::sleep;
 use tokio_postgres::Client;
 
 use super::fixture::{ACME, Host};
@@ -27,6 +30,16 @@ async fn deleted_during_a_transaction() -> (Host, Client) {
     host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
         .await;
     (host, db)
+}
+
+async fn until_drained(db: &Client) {
+    let is_empty = async || db.execute("SELECT FROM dispatch.inbox", &[]).await.unwrap() == 0;
+    until("an empty inbox", is_empty).await;
+}
+
+async fn commit(db: &Client) {
+    db.batch_execute("COMMIT").await.unwrap();
+    until_drained(db).await;
 }
 
 fn add_tenant_to_file(host: &Host) {
@@ -56,7 +69,7 @@ async fn the_api_reuses_a_name_only_after_the_transaction() {
     let unused = json!([host.sink("out", "other")]);
     host.put_sinks("/v1/tenants/globex/sinks", unused).await;
 
-    db.batch_execute("COMMIT").await.unwrap();
+    commit(&db).await;
     host.put_sinks(ACME, sinks).await;
     expect_nothing_inherited(&host, &db, "acme:out").await;
 }
@@ -67,7 +80,7 @@ async fn a_reload_reuses_a_name_only_after_the_transaction() {
 
     host.reload(NOT_YET).await;
 
-    db.batch_execute("COMMIT").await.unwrap();
+    commit(&db).await;
     host.reload("configuration reloaded").await;
     expect_nothing_inherited(&host, &db, "own").await;
 }
@@ -78,14 +91,16 @@ async fn a_start_waits_for_the_transaction() {
     add_tenant_to_file(&host);
 
     let observer = postgres::connect(&host.store).await;
-    let commit = async {
+    let end_transaction = async {
         let sql = "SELECT FROM pg_stat_activity
                    WHERE datname = current_database() AND query LIKE '%pg_locks%' AND pid <> pg_backend_pid()";
         let is_waiting = async || observer.execute(sql, &[]).await.unwrap() > 0;
         until("the node looks for open transactions", is_waiting).await;
+        // Longer than one check waits.
+        sleep(Duration::from_millis(1_500)).await;
         db.batch_execute("COMMIT").await.unwrap();
     };
-    tokio::join!(host.resume(), commit);
+    tokio::join!(host.resume(), end_transaction);
 
     expect_nothing_inherited(&host, &db, "own").await;
 }
@@ -94,8 +109,8 @@ async fn a_name_is_not_reused_while_the_inbox_has_its_hooks() {
     let (host, db) = deleted_during_a_transaction().await;
     // No node drains the inbox while this session has the lock.
     let lock = "pg_advisory_lock(hashtext('dispatch'), hashtext('inbox'))";
-    let commit = format!("SELECT {lock}; COMMIT");
-    db.batch_execute(&commit).await.unwrap();
+    let lock_and_commit = format!("SELECT {lock}; COMMIT");
+    db.batch_execute(&lock_and_commit).await.unwrap();
 
     let sinks = json!([host.sink("out", "new")]);
     let rejection = host.call(Method::PUT, ACME, json!({"sinks": sinks}), 409);
@@ -103,6 +118,7 @@ async fn a_name_is_not_reused_while_the_inbox_has_its_hooks() {
 
     let unlock = "SELECT pg_advisory_unlock_all()";
     db.batch_execute(unlock).await.unwrap();
+    until_drained(&db).await;
     host.put_sinks(ACME, sinks).await;
     expect_nothing_inherited(&host, &db, "acme:out").await;
 }

@@ -86,7 +86,7 @@ async fn metric(host: &Host, name: &str, label: &str) -> u64 {
 }
 
 async fn a_request_that_starts_again_counts_once() {
-    let host = Host::start("[rate_limits.default]\nrate = 0.001\nburst = 2").await;
+    let host = Host::start("").await;
     let (kept, revoked) = ("the-secret-that-stays", "the-revoked-secret");
     host.create_source(source(json!([kept, revoked]), &["main"]))
         .await;
@@ -99,13 +99,13 @@ async fn a_request_that_starts_again_counts_once() {
     };
 
     change(revoked).await;
-    assert_eq!(try_post(&host, &host.service, "billing", kept).await, 201);
+    assert_eq!(post(&host, &host.service, "billing", kept).await, 201);
     change("the-next-secret").await;
     assert_eq!(post(&host, &host.service, "billing", revoked).await, 401);
 
     host.expect("main", &[kept]).await;
     let requests = "ankusa_ingest_requests_total";
-    for (outcome, expected) in [("committed", 1), ("rejected", 1), ("rate_limited", 0)] {
+    for (outcome, expected) in [("committed", 1), ("rejected", 1)] {
         assert_eq!(
             metric(&host, requests, outcome).await,
             expected,
