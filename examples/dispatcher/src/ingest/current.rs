@@ -72,11 +72,15 @@ impl Intake {
         }
 
         // A request for an earlier tenant must not enter the quarantine of this one.
-        let life = self.store.router().state.life(&endpoint.tenant);
-        match self.is_replaced(endpoint, path) || arrival.precedes(life) {
+        match self.is_replaced(endpoint, path) || self.is_for_predecessor(endpoint, arrival) {
             true => Err(Unanswered::Outdated),
             false => Ok(()),
         }
+    }
+
+    /// Whether the request began before the deletion of a tenant with this name.
+    pub(super) fn is_for_predecessor(&self, endpoint: &Endpoint, arrival: Arrival) -> bool {
+        arrival.precedes(self.store.router().state.life(&endpoint.tenant))
     }
 
     /// Whether another node can replace the source at this path. The URL of an API-managed source

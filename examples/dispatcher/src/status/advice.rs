@@ -107,6 +107,10 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
             "the source cannot be loaded",
             "If `dispatcher tenants list --broken` still lists it, repair its definition.",
         ),
+        "tenant_deleted" => (
+            "their tenant was deleted while they arrived",
+            "Stop the deleted tenant's senders.",
+        ),
         "method_not_allowed" => ("the method is not POST", "Check the sender's settings."),
         "payload_too_large" => (
             "the body is too large",

@@ -245,21 +245,24 @@ pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Probl
         summary += &format!(" at {}", names(sinks, sinks.len()));
     }
 
-    let records = snapshot.records.as_ref();
     let latest = known.and_then(|it| it.latest.as_ref()).map(|letter| {
-        // Its own reason may suggest a replay to a sink that the new tenant has.
-        if records.is_some_and(|it| it.is_latest_of_predecessor) {
-            return "The last one belongs to a deleted tenant whose name has been reused: do not \
-                    send it to the new tenant's sinks. "
-                .to_owned();
-        }
         let code = letter.code.as_ref().unwrap_or(&letter.error_class);
         let reason = letter.reason.trim_end_matches('.');
         format!("The last one, at {}: {code}: {reason}. ", letter.sink_name)
     });
+    // Its own reason may suggest a replay to a sink that the new tenant has.
+    let records = snapshot.records.as_ref();
+    let advice = match records.is_some_and(|it| it.is_latest_of_predecessor) {
+        true => {
+            "The last one belongs to a deleted tenant whose name has been reused. Discard that \
+                 tenant's dead letters, or replay them to a sink that the new tenant cannot read."
+                .to_owned()
+        }
+        false => latest.unwrap_or_default() + "Correct the cause, then replay or discard them.",
+    };
     Some(Problem {
         summary: summary + ".",
-        advice: latest.unwrap_or_default() + "Correct the cause, then replay or discard them.",
+        advice,
         command: Some("dispatcher dead-letters".to_owned()),
         count,
         ..problem

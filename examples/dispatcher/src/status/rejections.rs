@@ -140,11 +140,13 @@ impl NotFound {
 
     pub(super) fn describe(self, group: &[Rejections], now: i64) -> Problem {
         let group = Vec::from_iter(group);
-        let paths = group.iter().filter_map(|it| it.source_id.as_deref());
         let is_of_tenants = matches!(self, Self::Undeclared | Self::Deleted);
-        let named = set_of(paths.filter_map(|path| match is_of_tenants {
-            true => tenant_of(path),
-            false => Some(path),
+        let named = set_of(group.iter().filter_map(|it| {
+            let path = it.source_id.as_deref()?;
+            match is_of_tenants {
+                true => tenant_of(path).or(it.tenant_id.as_deref()),
+                false => Some(path),
+            }
         }));
 
         let (kind, what, advice) = match self {

@@ -25,6 +25,7 @@ impl Inspector {
             let path = group.source_id.as_deref().unwrap_or_default();
             let id = path.replace('/', ".");
             let cause = match (&*group.reason, tenant_of(path)) {
+                ("tenant_deleted", _) => Some(NotFound::Deleted),
                 ("source_unavailable", Some(_)) if !sources.has(&id) => {
                     Some(NotFound::SourceDeleted)
                 }

@@ -4,7 +4,6 @@ use super::MAX_COUNTED_DEAD_LETTERS;
 use crate::model::{DeadLetter, Filter, Life, Tenant};
 use crate::status::Inspector;
 use crate::store::{Overview, StoreError};
-use crate::tenant::DEFAULT_TENANT;
 
 /// Each sink whose dead letters are examined costs a query.
 const MAX_EXAMINED_SINKS: usize = 50;
@@ -46,8 +45,10 @@ impl Inspector {
     pub(super) fn is_of_predecessor(&self, letter: Option<&DeadLetter>) -> bool {
         let routing = self.store.router().state;
         letter.is_some_and(|letter| {
-            let tenant = letter.hook.tenant_id.as_deref().unwrap_or(DEFAULT_TENANT);
-            routing.has_ended(tenant, letter.seq) && !routing.is_vacant(tenant)
+            let tenant = letter.hook.tenant_id.as_deref().unwrap_or_default();
+            !tenant.is_empty()
+                && routing.has_ended(tenant, letter.seq)
+                && !routing.is_vacant(tenant)
         })
     }
 

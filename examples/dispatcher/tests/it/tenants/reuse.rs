@@ -5,6 +5,8 @@ use std::fs;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use super::fixture::{ACME, Host, with};
 use crate::machine::free_port;
@@ -396,12 +398,42 @@ async fn the_operator_is_not_advised_to_replay_to_the_new_tenant() {
         .run(&["status", "--url", &host.service.admin])
         .await;
     has(&status.stdout, "warning: 1 dead letter of acme.");
-    has(&status.stdout, "do not send it to the new tenant's sinks");
+    has(&status.stdout, "a sink that the new tenant cannot read");
     has(
         &status.stdout,
         &format!("$ dispatcher dead-letters --url {}\n", host.service.admin),
     );
     assert!(!status.stdout.contains("--to"), "{}", status.stdout);
+}
+
+async fn a_request_that_spans_the_reuse_is_reported_as_the_deleted_tenants() {
+    let quarantining = "[sources.signed]\nprovider = 'github'\nsecret = 'secret'\n\
+                        on_verify_failure = 'quarantine'\nsinks = ['main']";
+    for source in ["shop", "signed"] {
+        let host = Host::start(quarantining).await;
+        host.put_sinks(ACME, Value::Null).await;
+        let address = host.service.url.split('/').nth(2).unwrap();
+        let mut upload = BufReader::new(TcpStream::connect(address).await.unwrap());
+        let head = format!(
+            "POST /webhooks/acme/{source} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\
+             expect: 100-continue\r\ncontent-length: 2\r\n\r\n"
+        );
+        upload.write_all(head.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        upload.read_line(&mut response).await.unwrap();
+        has(&response, "100 Continue");
+
+        host.delete("/v1/tenants/acme", 200).await;
+        host.put_sinks(ACME, Value::Null).await;
+        upload.write_all(b"{}").await.unwrap();
+
+        upload.read_to_string(&mut response).await.unwrap();
+        has(&response, "HTTP/1.1 503");
+        until_text(&host, "/v1/status", |it| {
+            it.contains("named a deleted tenant: acme.")
+        })
+        .await;
+    }
 }
 
 on_postgres!(
@@ -417,5 +449,6 @@ on_both_stores!(
     an_interrupted_erasure_is_completed_without_the_successors_data,
     a_token_with_the_name_is_named_at_the_deletion_and_at_the_reuse,
     the_reuse_of_a_name_ends_the_replays_of_its_predecessor,
+    a_request_that_spans_the_reuse_is_reported_as_the_deleted_tenants,
     the_operator_is_not_advised_to_replay_to_the_new_tenant,
 );
