@@ -6,33 +6,10 @@
 
 use std::sync::Arc;
 
-use super::http::Deferral;
+use super::deferral::{Deferral, Unanswered};
 use super::service::Intake;
 use super::sources::Endpoint;
 use crate::model::{Arrival, Lives as _};
-use crate::store::StoreError;
-
-/// Why a source has not answered a request. Nothing was stored.
-pub(super) enum Unanswered {
-    /// The source, its route or its tenant has changed.
-    Outdated,
-    Deferred(Deferral),
-}
-
-impl From<Deferral> for Unanswered {
-    fn from(deferral: Deferral) -> Self {
-        Self::Deferred(deferral)
-    }
-}
-
-impl From<StoreError> for Unanswered {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Outdated => Self::Outdated,
-            error => Self::Deferred(error.into()),
-        }
-    }
-}
 
 impl Intake {
     /// Whether other nodes can change the sources and tenants.

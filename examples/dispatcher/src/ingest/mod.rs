@@ -9,6 +9,7 @@ mod admit;
 mod body;
 mod connection;
 mod current;
+mod deferral;
 mod draft;
 mod event;
 mod fuzz;

@@ -15,7 +15,7 @@ use hyper::http::request::Parts;
 use serde::{Deserialize, Serialize};
 
 use super::admit::{Candidate, holds_token, target_without_token};
-use super::http::Deferral;
+use super::deferral::Deferral;
 use super::limiter::Rate;
 use super::meters::Outcome;
 use super::request::{Request, Selector};
