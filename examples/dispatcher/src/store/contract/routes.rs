@@ -432,6 +432,8 @@ async fn a_deletion_takes_the_hooks_accepted_meanwhile_unless_the_name_is_in_use
             "stored" => store.put(&ConfigKey::tenant(tenant), "secret").await,
             _ => {}
         }
+        // The hook's time is before the deletion, so a node that learns of that now would reject it.
+        store.router().refresh().await.unwrap();
         let hook = || with_key(hook_of(tenant, "github", "{}", &["a"]), "event", HOUR);
         let id = store.add(hook()).await;
         store.complete_deletion(tenant, true).await.unwrap();
