@@ -111,7 +111,8 @@ async fn closing_fails_no_request_and_cuts_no_body_and_a_burst_returns_its_files
         sinks.push(start_host(&counts, &services).await);
     }
 
-    for sink in sinks.iter().cycle().take(12).cloned() {
+    for sink in sinks.iter().cycle().take(12) {
+        let sink = Arc::clone(sink);
         senders.spawn(async move {
             for _ in 0..100 {
                 send(&sink).await;

@@ -55,7 +55,7 @@ impl ProducerSet {
             limits: Size::take_limits(&mut settings.config),
             settings: Arc::new(settings),
             services: services.clone(),
-            producers: Mutex::new(vec![Weak::new(); producers]),
+            producers: Mutex::new((0..producers).map(|_| Weak::new()).collect()),
             memberships: Pool::default(),
         }
     }
