@@ -20,7 +20,11 @@ use crate::conformance::{
 /// A sink under test that posts each hook to a URL.
 ///
 /// Every implementation is an [`Adapter`] whose endpoints are paths on a local port. An unknown
-/// path returns 404. Its faults are those for which HTTP has a status.
+/// path returns 404, and an endpoint that is not writable returns 503. Its faults are those for
+/// which HTTP has a status.
+///
+/// To test for lost messages, declare the capabilities `Deletion`, `Restart`, `IdleClose` and
+/// `Proxy` in the profile.
 pub trait PostingSink: Clone + Send + Sync + 'static {
     /// The adapter's name, such as `sink-http`.
     const NAME: &'static str;
@@ -83,8 +87,14 @@ struct Endpoints<S: PostingSink> {
     nowhere: Nowhere,
 }
 
-/// The requests that each endpoint has accepted, by path.
-type Stored = Arc<Mutex<BTreeMap<String, Vec<Accepted>>>>;
+/// The endpoints, by path.
+type Stored = Arc<Mutex<BTreeMap<String, Endpoint>>>;
+
+#[derive(Default)]
+struct Endpoint {
+    accepted: Vec<Accepted>,
+    is_unavailable: bool,
+}
 
 struct Accepted {
     /// The stored message. Its attributes are the values that prove the secret, such as a
@@ -105,7 +115,7 @@ impl Accepted {
     }
 }
 
-fn lock(stored: &Stored) -> MutexGuard<'_, BTreeMap<String, Vec<Accepted>>> {
+fn lock(stored: &Stored) -> MutexGuard<'_, BTreeMap<String, Endpoint>> {
     stored.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -127,7 +137,7 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
     }
 
     async fn create(&self, name: &str) -> Result<Destination, FixtureError> {
-        lock(&self.stored).insert(name.to_owned(), Vec::new());
+        lock(&self.stored).insert(name.to_owned(), Endpoint::default());
         Ok(Destination::new(name))
     }
 
@@ -146,6 +156,29 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
     async fn delete(&self, destination: &Destination) -> Result<(), FixtureError> {
         lock(&self.stored).remove(destination.name());
         Ok(())
+    }
+
+    /// An endpoint's clients notice a restart only by their closed connections.
+    async fn restart(&self) -> Result<(), FixtureError> {
+        self.proxy.cut().await;
+        Ok(())
+    }
+
+    /// There is only one server, so this restarts it while deliveries are in flight.
+    async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        self.restart().await.map(|()| true)
+    }
+
+    async fn set_writable(
+        &self,
+        to: &Destination,
+        is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        let mut stored = lock(&self.stored);
+        let endpoint = stored.get_mut(to.name());
+        let endpoint = endpoint.ok_or_else(|| FixtureError::new("the endpoint does not exist"))?;
+        endpoint.is_unavailable = !is_writable;
+        Ok(true)
     }
 
     fn other_credentials(&self, to: &Destination) -> Option<(Value, String)> {
@@ -167,7 +200,7 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
         let stored = lock(&self.stored);
         let attributes = stored
             .values()
-            .flatten()
+            .flat_map(|it| &it.accepted)
             .flat_map(|it| &it.message.attributes);
         let proofs = attributes.map(|(_, proof)| String::from_utf8_lossy(proof).into_owned());
         proofs.collect()
@@ -175,7 +208,10 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
 
     async fn stored(&self, from: &Destination) -> Result<Vec<StoredMessage>, FixtureError> {
         let stored = lock(&self.stored);
-        let accepted = stored.get(from.name()).into_iter().flatten();
+        let accepted = stored
+            .get(from.name())
+            .into_iter()
+            .flat_map(|it| &it.accepted);
         Ok(accepted.map(Accepted::with_headers).collect())
     }
 
@@ -213,9 +249,10 @@ impl<S: PostingSink> HttpWire<S> {
             ) {
                 (_, None) => 404,
                 (Err(status), _) => status,
+                (Ok(_), Some(endpoint)) if endpoint.is_unavailable => 503,
                 (Ok(message), Some(endpoint)) => {
                     let headers = request.headers().clone();
-                    endpoint.push(Accepted { message, headers });
+                    endpoint.accepted.push(Accepted { message, headers });
                     200
                 }
             };

@@ -46,6 +46,8 @@ impl PostingSink for Http {
             .with_capabilities([ServerAddress, Telemetry, Unreachable])
             .with_capabilities([
                 Capability::Deletion,
+                Capability::Restart,
+                Capability::IdleClose,
                 Capability::AnyRuntime,
                 Capability::OtherServer,
                 Capability::Proxy,
@@ -97,5 +99,5 @@ impl PostingSink for Http {
 }
 
 fn main() -> std::process::ExitCode {
-    conformance::main(Http, 55)
+    conformance::main(Http, 59)
 }

@@ -95,6 +95,10 @@ fn of_source(mode: &str) -> Profile {
         // succeeds, but leaves the message in the queue.
         profile = profile.with_capabilities([Capability::NoticesLoss]);
     }
+    // One mode covers the network. Only the proxy shows that a restart has closed a connection.
+    if mode == "standard-single" {
+        profile = profile.with_capabilities([Capability::SourceProxy]);
+    }
     for operation in Operation::OF_SOURCES {
         profile = profile.with_faults(operation, FaultKind::ALL);
     }

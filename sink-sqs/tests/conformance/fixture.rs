@@ -11,8 +11,8 @@ use dispatch_api::plugin::HostServices;
 use serde_json::{Value, json};
 use sink_sqs::SqsQueue;
 use sink_testkit::conformance::{
-    Capability, Destination, FaultProxy, FaultScript, Fixture, FixtureError, Nowhere, Profile,
-    SourceOptions, StoredMessage, Unreachable,
+    self, Capability, Destination, Fault, FaultProxy, FaultScript, Fixture, FixtureError, Nowhere,
+    Profile, Rule, SourceOptions, StoredMessage, Unreachable,
 };
 use sink_testkit::sqs::{Credentials, Operation, SqsServer, Visibility};
 
@@ -37,9 +37,7 @@ pub(crate) struct QueueFixture {
     server: Arc<SqsServer>,
     script: Script,
     proxy: Option<FaultProxy>,
-    is_fifo: bool,
-    is_fair: bool,
-    is_batched: bool,
+    profile: Profile,
     /// Provides credentials to sinks whose options have none.
     environment: Arc<Environment>,
     nowhere: Nowhere,
@@ -62,27 +60,29 @@ impl QueueFixture {
     pub(crate) async fn start(profile: &Profile) -> Result<Self, FixtureError> {
         let server = SqsServer::builder().credentials(known()).start().await?;
         let server = Arc::new(server);
-        let is_batched = profile.mode.ends_with("batched");
+        let has_proxy = profile.has(Capability::Proxy) || profile.has(Capability::SourceProxy);
         let proxy = || FaultProxy::tcp(server.address().to_string());
         Ok(Self {
-            proxy: profile.has(Capability::Proxy).then(proxy).transpose()?,
+            proxy: has_proxy.then(proxy).transpose()?,
             script: Script {
                 server: Arc::clone(&server),
                 elsewhere: SqsServer::start().await?,
-                is_batched,
+                is_batched: profile.mode.ends_with("batched"),
                 extensions: Arc::default(),
             },
             server,
-            is_batched,
-            is_fifo: profile.mode.starts_with("fifo"),
-            is_fair: profile.mode.starts_with("fair"),
+            profile: profile.clone(),
             environment: Arc::default(),
             nowhere: Nowhere::open()?,
         })
     }
 
+    fn is_fifo(&self) -> bool {
+        self.profile.mode.starts_with("fifo")
+    }
+
     fn destination(&self, name: &str) -> Destination {
-        let suffix = if self.is_fifo { ".fifo" } else { "" };
+        let suffix = if self.is_fifo() { ".fifo" } else { "" };
         Destination::new(format!("{name}{suffix}"))
     }
 
@@ -97,15 +97,50 @@ impl QueueFixture {
         let mut options = json!({
             "queue_url": self.server.queue_url(destination.name()),
             "region": "us-east-1",
-            "batch": self.is_batched,
+            "batch": self.script.is_batched,
         });
-        if let Some(proxy) = &self.proxy {
-            options["endpoint"] = format!("http://{}", proxy.address()).into();
-        }
-        if self.is_fair {
+        self.route_through_proxy(&mut options);
+        if self.profile.mode.starts_with("fair") {
             options["message_group_id"] = "{tenant_id}".into();
         }
         options
+    }
+
+    fn route_through_proxy(&self, options: &mut Value) {
+        if let Some(proxy) = &self.proxy {
+            options["endpoint"] = format!("http://{}", proxy.address()).into();
+        }
+    }
+
+    /// Rejects sends as SQS does while the queue's encryption key is disabled.
+    fn allow_sends(&self, queue: &Destination, is_allowed: bool) {
+        if is_allowed {
+            self.script.clear();
+        } else {
+            let fault = Fault::Row("KmsDisabled".to_owned());
+            let rule = Rule::new(conformance::Operation::Send, fault);
+            self.script.add(queue, rule.always());
+        }
+    }
+
+    /// SQS moves a dead letter without a request, so no fault can reject it. The move fails while
+    /// the dead-letter queue is missing.
+    async fn allow_dead_letters(
+        &self,
+        queue: &Destination,
+        is_allowed: bool,
+    ) -> Result<(), FixtureError> {
+        if is_allowed {
+            let name = queue.name().trim_end_matches(".fifo");
+            return self.create(name).await.map(drop);
+        }
+
+        if !self.server.messages(queue.name())?.is_empty() {
+            return Err(FixtureError::new(
+                "only an empty queue can reject dead letters",
+            ));
+        }
+        self.delete(queue).await
     }
 
     /// Maps each envelope to the access key that signed its last request. Earlier requests may have
@@ -146,7 +181,7 @@ impl Fixture for QueueFixture {
         let destination = self.destination(name);
         let bytes = bytes.to_string();
         let mut attributes = vec![("MaximumMessageSize", &*bytes)];
-        if self.is_fifo {
+        if self.is_fifo() {
             attributes.push(("FifoQueue", "true"));
         }
         self.server
@@ -270,6 +305,23 @@ impl Fixture for QueueFixture {
         Ok(())
     }
 
+    /// There is only one server, so this restarts it while deliveries are in flight.
+    async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        self.restart().await.map(|()| true)
+    }
+
+    async fn set_writable(
+        &self,
+        destination: &Destination,
+        is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        match self.profile.plugin {
+            Some(_) => self.allow_sends(destination, is_writable),
+            None => self.allow_dead_letters(destination, is_writable).await?,
+        }
+        Ok(true)
+    }
+
     async fn close_idle(&self) -> Result<(), FixtureError> {
         self.server.close_idle_after(Some(Duration::ZERO));
         self.server.all_connections_closed().await;
@@ -312,9 +364,10 @@ impl Fixture for QueueFixture {
             true => "AKIDSTRANGER",
             false => "AKIDHARBOR",
         };
-        let mut options = queue_options(&url, options, self.is_batched)?;
+        let mut options = queue_options(&url, options, self.script.is_batched)?;
         options["access_key_id"] = access_key.into();
         options["secret_access_key"] = SECRET.into();
+        self.route_through_proxy(&mut options);
         let queue = SqsQueue::from_options(&options, &HostServices::new());
         let queue = queue.map_err(|problems| problems.to_string())?;
         // Use the rounded value, which is the one that the source requests.
@@ -329,7 +382,7 @@ impl Fixture for QueueFixture {
     ) -> Result<(), FixtureError> {
         for message in messages {
             let url = self.server.queue_url(destination.name());
-            let request = send(&url, message, self.is_fifo)?;
+            let request = send(&url, message, self.is_fifo())?;
             self.server.call(Operation::SendMessage, request).await?;
         }
         Ok(())

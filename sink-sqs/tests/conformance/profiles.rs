@@ -58,7 +58,7 @@ pub(crate) fn sink_profile(mode: &str, max_message_bytes: usize) -> Profile {
 ///
 /// - `Groups`, `StartAtEnd`: a queue has neither consumer groups nor a position.
 /// - `Copies`, `CountsFailedCopies`: SQS itself retries and dead-letters, so the source writes no
-///   copy that could be rejected. For that reason, the fixtures also lack `set_writable`.
+///   copy that could be rejected.
 pub(crate) fn source_profile(mode: &str, max_message_bytes: usize) -> Profile {
     let mut profile = Profile::source(mode).with_capabilities([
         Capability::CancelSafe,
