@@ -39,10 +39,12 @@
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
 //! | `a fault that was not seen to hit (Fixture::…)` | Check that the method has its effect. The suite sees a restart or a closed connection only if the plugin returns an error, or reconnects through `Fixture::proxy`. |
 //! | `recovery within 500ms` | Even a new sink needed longer to connect and deliver. Raise `Profile::fault_timeout`. |
-//! | `NOT tested for lost messages` | Implement the methods that the next line names, or make them take effect. They are short, and expose the most serious bugs. |
+//! | `NOT tested for lost messages` | The fixture has none of the methods that expose lost messages. Implement those that the next line names. They are short, and find the most serious bugs. |
+//! | `Not tested for message loss` | The suite looked for lost messages, except in the listed situations. Implement the methods that the next line names, or make them take effect. |
 //! | `180 of 188 transport faults reached the sink` | The client backed off for longer than the suite waits. Shorten its backoff in the fixture's options. |
 //! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Set `CONFORMANCE_SEED` to cover other byte offsets. |
 //! | `Not proved on this server` | These cases are listed in `Adapter::divergences`. Run them against another server. |
+//! | `if the sink uses TCP` | Add the proxy for [transport faults](#transport-faults). The suite cannot tell whether a sink on a real clock uses TCP, so ignore this advice if yours does not. |
 //! | `Next: Fixture::…` | Implement this method next. If your protocol cannot have a fault, list the fault in `Profile::with_inapplicable_faults`. |
 //!
 //! If an emulator causes a failure, list the case in `Adapter::divergences`. The run fails if a

@@ -1,22 +1,17 @@
 //! The summary of a run: the rules that were not proved, and the fixture method that would prove
 //! the most of them.
 
+mod loss;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use self::loss::{Scope, Untested};
 use super::gap::Gap;
 use crate::conformance::failure::{Checked, FailureKind};
-use crate::conformance::profile::{Capability, Profile};
+use crate::conformance::profile::Profile;
 use crate::conformance::progress::{Coverage, Faults, Rounds};
-
-/// The fixture's methods that expose lost messages, each with the declaration that enables it. They
-/// are short, so they are advised before those that test more rules.
-const LOSS_METHODS: [(&str, &str); 3] = [
-    ("delete", " with Capability::Deletion"),
-    ("restart", " with Capability::Restart"),
-    ("set_writable", ""),
-];
 
 /// The result of a rule in one mode. The lowest of all modes is reported.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +60,7 @@ pub(in crate::conformance) struct Report {
     faults: Faults,
     rules: BTreeMap<String, Verdict>,
     history_gaps: Vec<Gap>,
-    /// Whether a mode promises to lose no message.
-    is_durable: bool,
+    loss_scope: Scope,
     /// The cases that lacked an exact count.
     inexact: BTreeSet<String>,
     /// The repeated tests, each with a failure that caused a repeat.
@@ -85,7 +79,7 @@ impl Report {
     pub(super) fn new(profiles: &[Profile]) -> Self {
         Self {
             history_gaps: Gap::of_histories(profiles),
-            is_durable: profiles.iter().any(|it| it.has(Capability::Durable)),
+            loss_scope: Scope::new(profiles),
             ..Self::default()
         }
     }
@@ -137,16 +131,17 @@ impl Report {
         }
     }
 
-    /// Returns the advice for each of the [`LOSS_METHODS`] that a durable plugin's fixture lacks.
-    fn missing_loss_methods(&self, unproved: &[&BTreeSet<Gap>]) -> Vec<String> {
-        let gaps = unproved.iter().copied().flatten();
-        let gaps = Vec::from_iter(gaps.chain(&self.history_gaps));
-        let is_missing = |method| self.is_durable && gaps.iter().any(|gap| gap.lacks(method));
-
-        let missing = LOSS_METHODS.iter().filter(|(method, _)| is_missing(method));
-        missing
-            .map(|(method, declaration)| format!("Fixture::{method}{declaration}"))
-            .collect()
+    fn untested(&self) -> Untested {
+        let unproved = self
+            .rules
+            .iter()
+            .filter_map(|(case, verdict)| match verdict {
+                Verdict::Partial { gaps, .. } | Verdict::NotShown { gaps, .. } => {
+                    Some((case.as_str(), gaps))
+                }
+                _ => None,
+            });
+        self.loss_scope.untested(unproved, &self.history_gaps)
     }
 
     /// Returns advice that names the fixture method that would add the most coverage.
@@ -270,12 +265,14 @@ impl fmt::Display for Report {
             writeln!(f, "Not proved on this server: {}.", diverging.join(", "))?;
         }
 
-        let missing = self.missing_loss_methods(&[not_shown.as_slice(), &partial].concat());
-        if !missing.is_empty() {
-            writeln!(f, "This plugin was NOT tested for lost messages.")?;
+        let untested = self.untested();
+        if let Some(warning) = untested.warning() {
+            writeln!(f, "{warning}")?;
         }
-        let urgent = (!missing.is_empty()).then(|| missing.join(", "));
-        if let Some(advice) = urgent.or_else(|| self.advice(&not_shown)) {
+        if untested.lacks_proxy() {
+            not_shown.retain(|gaps| !gaps.iter().any(|gap| gap.lacks("proxy")));
+        }
+        if let Some(advice) = untested.advice(self.advice(&not_shown)) {
             writeln!(
                 f,
                 "Next: {advice}. See \"Increasing coverage\" in sink_testkit::conformance."
@@ -303,27 +300,43 @@ fn rules(count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{Adapter as _, Case, Clock, Failure, FaultKind, cases_of};
+    use crate::conformance::{Adapter as _, Capability, Case, Clock, Failure, FaultKind, cases_of};
     use crate::reference::ReferenceAdapter;
+
+    /// The cases that need `Fixture::set_writable`, of a sink and of a source.
+    const REJECTIONS: [&str; 2] = [
+        "a_write_that_the_broker_rejects_is_not_acknowledged",
+        "dead_letter_that_is_rejected_keeps_the_original",
+    ];
 
     /// Returns the report for the reference adapter with modified profiles, assuming that every
     /// applicable case passes.
     fn report_with(change: impl Fn(&mut Profile)) -> String {
+        report_without_rejections(&[], change)
+    }
+
+    /// Like [`report_with`], but the fixture has no `set_writable` in these cases.
+    fn report_without_rejections(cases: &[&str], change: impl Fn(&mut Profile)) -> String {
         let mut profiles = ReferenceAdapter::honest().profiles();
         profiles.iter_mut().for_each(change);
+
         let mut report = Report::new(&profiles);
         for profile in &profiles {
             for case in cases_of(profile) {
-                let result = case.played_by(profile).map(drop);
-                report.record(
-                    case.id,
-                    &Gap::of_case(&case, profile),
-                    &result,
-                    Coverage::default(),
-                );
+                let result = match cases.contains(&case.id) {
+                    true => Err(Failure::not_applicable("no Fixture::set_writable")),
+                    false => case.played_by(profile).map(drop),
+                };
+                let gaps = Gap::of_case(&case, profile);
+                report.record(case.id, &gaps, &result, Coverage::default());
             }
         }
         report.to_string()
+    }
+
+    fn remove_deletion_and_restart(profile: &mut Profile) {
+        profile.capabilities.remove(&Capability::Deletion);
+        profile.capabilities.remove(&Capability::Restart);
     }
 
     #[test]
@@ -425,26 +438,88 @@ mod tests {
                     Capability::Restart, Fixture::set_writable.";
 
         for is_durable in [true, false] {
-            let mut profile = ReferenceAdapter::honest().profiles().remove(0);
-            profile.guarantees.durable = is_durable;
-            profile.faults.clear();
-            profile.capabilities.clear();
+            let report = report_without_rejections(&REJECTIONS, |profile| {
+                profile.guarantees.durable = is_durable;
+                profile.faults.clear();
+                remove_deletion_and_restart(profile);
+            });
 
-            let mut report = Report::new(std::slice::from_ref(&profile));
-            for case in cases_of(&profile) {
-                let result = match case.id.contains("broker_rejects") {
-                    true => Err(Failure::not_applicable("no Fixture::set_writable")),
-                    false => case.played_by(&profile).map(drop),
-                };
-                let gaps = Gap::of_case(&case, &profile);
-                report.record(case.id, &gaps, &result, Coverage::default());
-            }
-
-            let report = report.to_string();
             let is_warned = report.contains(&format!("{warning}{next}"));
             assert_eq!(is_warned, is_durable, "{report}");
             assert_eq!(report.contains("Next: Fixture::faults"), !is_durable);
         }
+    }
+
+    #[test]
+    fn a_fixture_with_some_tests_for_lost_messages_is_told_only_the_missing_ones() {
+        let without = |capability, of_sink: bool| {
+            report_with(|profile| {
+                if profile.plugin.is_some() == of_sink {
+                    profile.capabilities.remove(&capability);
+                }
+            })
+        };
+        let only_set_writable = report_with(|profile| {
+            profile.faults.clear();
+            remove_deletion_and_restart(profile);
+        });
+
+        for (report, expected) in [
+            (
+                without(Capability::Deletion, true),
+                "sends to a deleted destination.\nNext: Fixture::delete with Capability::Deletion.",
+            ),
+            (
+                without(Capability::Restart, false),
+                "receives after a restart of the broker.\nNext: Fixture::restart with",
+            ),
+            (
+                report_without_rejections(&REJECTIONS[..1], |_| {}),
+                "sends to a full or read-only destination.\nNext: Fixture::set_writable.",
+            ),
+            (
+                report_without_rejections(&REJECTIONS[1..], |_| {}),
+                "retry copies or dead letters that the broker rejects.\n",
+            ),
+            (
+                only_set_writable,
+                "sends to a deleted destination, receives from a deleted queue, sends after a \
+                 restart of the broker, receives after a restart of the broker.\n",
+            ),
+            // This fixture still loses requests and responses.
+            (
+                report_without_rejections(&REJECTIONS, remove_deletion_and_restart),
+                "sends to a deleted destination, ",
+            ),
+        ] {
+            let expected = format!("\nNot tested for message loss: {expected}");
+            assert!(report.contains(&expected), "{report}");
+            assert!(!report.contains("NOT tested"), "{report}");
+        }
+    }
+
+    #[test]
+    fn the_proxy_is_advised_with_the_short_methods_and_causes_no_warning() {
+        let proxy = "Fixture::proxy with Capability::Proxy (for transport faults such as lost \
+                     responses, if the sink uses TCP).";
+        let report_on = |clock, rejections| {
+            report_without_rejections(rejections, |profile| {
+                profile.clock = clock;
+                profile.faults.clear();
+            })
+        };
+
+        let report = report_on(Clock::Real, &REJECTIONS[..]);
+        let next = format!("Next: Fixture::set_writable, {proxy} See");
+        assert!(report.contains(&next), "{report}");
+
+        let report = report_on(Clock::Real, &[]);
+        let next = format!("Next: {proxy} After that, Fixture::faults with");
+        assert!(report.contains(&next), "{report}");
+        assert!(!report.to_lowercase().contains("not tested"), "{report}");
+
+        let report = report_on(Clock::Paused, &[]);
+        assert!(!report.contains("Fixture::proxy"), "{report}");
     }
 
     #[test]
