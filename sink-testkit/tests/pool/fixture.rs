@@ -1,4 +1,5 @@
-//! A small fixture with transport faults, and its server.
+//! A small fixture with transport faults, and its server. `docs/plugins.md` quotes the lines that
+//! add the proxy.
 //!
 //! The server greets a client with a line. It responds to each line
 //! `<queue> <message>\t<attributes>` with `+<id>`, or with `-` if there is no such queue. After a
@@ -32,6 +33,8 @@ pub(crate) struct PoolAdapter {
     pub(crate) bug: Option<Bug>,
     /// How long the server takes to greet a client, as if the machine were busy.
     pub(crate) handshake: Duration,
+    /// Whether the proxy is the only optional feature of the fixture and its profile.
+    pub(crate) is_minimal: bool,
 }
 
 impl PoolAdapter {
@@ -40,6 +43,7 @@ impl PoolAdapter {
         login: None,
         bug: None,
         handshake: Duration::ZERO,
+        is_minimal: false,
     };
 }
 
@@ -82,9 +86,13 @@ impl Adapter for PoolAdapter {
 
     fn profiles(&self) -> Vec<Profile> {
         let profile = Profile::sink("pool", &PLUGIN, Guarantees::new(true))
-            .with_capabilities(self.login.map(|_| Capability::Credentials));
+            .with_capabilities([Capability::Proxy]);
+        if self.is_minimal {
+            return vec![profile];
+        }
+
+        let profile = profile.with_capabilities(self.login.map(|_| Capability::Credentials));
         vec![profile.with_capabilities([
-            Capability::Proxy,
             Capability::Receipt,
             Capability::Description,
             Capability::Telemetry,
@@ -93,7 +101,8 @@ impl Adapter for PoolAdapter {
 
     async fn fixture(&self, _: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
         let listener = TcpListener::bind("127.0.0.1:0").await?.into_std()?;
-        let proxy = FaultProxy::tcp(listener.local_addr()?.to_string())?;
+        let broker_address = listener.local_addr()?.to_string();
+        let proxy = FaultProxy::tcp(broker_address)?;
         let state = Arc::new(State {
             requires_login: self.login == Some(Login::Required),
             handshake: self.handshake,
@@ -203,6 +212,10 @@ impl Fixture for Server {
     }
 
     async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        if self.adapter.is_minimal {
+            return Ok(false);
+        }
+
         self.state.failovers.fetch_add(1, Ordering::SeqCst);
         Ok(true)
     }

@@ -47,6 +47,12 @@ impl PoolMutant {
         self.pool.login = Some(login);
         self
     }
+
+    /// Requires the suite to find the bug with only the lines that the plugin guide shows.
+    const fn minimal(mut self) -> Self {
+        self.pool.is_minimal = true;
+        self
+    }
 }
 
 pub(crate) const LOGIN: &str = "a_replaced_connection_logs_in_again";
@@ -73,8 +79,8 @@ pub(crate) const MUTANTS: &[PoolMutant] = &[
     mutant(Bug::KeepsBrokenConnection, REQUEST, "broken connections left open"),
     mutant(Bug::ErrorLeaksTask, REQUEST, "tasks after the faults"),
     mutant(Bug::ErrorStartsBusyLoop, REQUEST, "a busy loop"),
-    mutant(Bug::ResetIsNotStored, RESPONSE, "leaked rejection"),
-    mutant(Bug::Resends, RESPONSE, "duplicate"),
+    mutant(Bug::ResetIsNotStored, RESPONSE, "leaked rejection").minimal(),
+    mutant(Bug::Resends, RESPONSE, "duplicate").minimal(),
     mutant(Bug::AcceptsTruncatedResponse, RESPONSE, "a receipt"),
     mutant(Bug::ReusesClosed, RESPONSE, "after an idle close"),
     mutant(Bug::ReusesHalfWritten, CANCEL, "stored messages"),
