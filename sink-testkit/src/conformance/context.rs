@@ -248,11 +248,8 @@ impl<'f> Context<'f> {
         self.step(step);
         let ended = timeout(limit, what).await;
         ended.map_err(|_| {
-            Failure::new(
-                step,
-                format!("completion within {limit:?}"),
-                "still running",
-            )
+            let expected = format!("completion within {limit:?}");
+            Failure::new(step, expected, "still running").timing_if(limit < self.profile.patience())
         })
     }
 

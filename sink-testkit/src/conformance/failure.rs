@@ -22,6 +22,8 @@ pub struct Failure {
     step: String,
     expected: String,
     observed: String,
+    /// Whether a busy machine can cause this failure in a correct plugin.
+    is_timing: bool,
 }
 
 /// The origin of a failure.
@@ -49,6 +51,7 @@ impl Failure {
             step: step.into(),
             expected: expected.into(),
             observed: observed.into(),
+            is_timing: false,
         }
     }
 
@@ -56,9 +59,7 @@ impl Failure {
     pub fn of_kit(step: impl Into<String>, observed: impl Into<String>) -> Self {
         Self {
             kind: FailureKind::Kit,
-            step: step.into(),
-            expected: "the fixture to succeed".to_owned(),
-            observed: observed.into(),
+            ..Self::new(step, "the fixture to succeed", observed)
         }
     }
 
@@ -70,9 +71,7 @@ impl Failure {
     pub fn not_applicable(reason: impl Into<String>) -> Self {
         Self {
             kind: FailureKind::NotApplicable,
-            step: String::new(),
-            expected: String::new(),
-            observed: reason.into(),
+            ..Self::new("", "", reason)
         }
     }
 
@@ -111,6 +110,22 @@ impl Failure {
     pub(super) fn unclaimed_feature(&self) -> Option<&str> {
         let is_unclaimed = self.kind == FailureKind::NotApplicable && !self.expected.is_empty();
         is_unclaimed.then_some(&self.expected)
+    }
+
+    /// Marks a failure that a busy machine can also cause, so that the runner repeats the case.
+    /// A wrong result, such as a lost message, must never be marked.
+    pub(super) fn timing(self) -> Self {
+        self.timing_if(true)
+    }
+
+    /// Like [`Failure::timing`], if the condition holds.
+    pub(super) fn timing_if(mut self, holds: bool) -> Self {
+        self.is_timing |= holds;
+        self
+    }
+
+    pub(super) const fn is_timing(&self) -> bool {
+        self.is_timing
     }
 
     /// Puts the name of a case or a context before the step.
@@ -164,6 +179,11 @@ impl fmt::Display for Failure {
 }
 
 impl Error for Failure {}
+
+/// Whether the sink reports that its timeout has expired.
+pub(super) fn is_timeout(error: &SinkError) -> bool {
+    error.code() == "Timeout"
+}
 
 /// Returns a failure unless `holds` is true.
 pub fn check(

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use self::contexts::{CallContext, INLINE_MAX, Store, TENANT};
 use super::context::Context;
-use super::failure::{Checked, Failure, check};
+use super::failure::{Checked, Failure, check, is_timeout};
 use super::fault::{Fault, Operation, Rule, SeenRequest};
 use super::history::Duplicates;
 use super::stored::{Destination, StoredMessage};
@@ -515,5 +515,7 @@ pub(super) fn failed(step: &str, answer: Answer) -> Checked<SinkError> {
 
 /// Returns the receipt of a delivery that is expected to succeed. An error fails the case.
 pub(super) fn succeeded(step: &str, answer: Answer) -> Checked<Receipt> {
-    answer.map_err(|error| Failure::new(step, "Ok", ErrorChain(&error).to_string()))
+    answer.map_err(|error| {
+        Failure::new(step, "Ok", ErrorChain(&error).to_string()).timing_if(is_timeout(&error))
+    })
 }

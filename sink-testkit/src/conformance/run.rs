@@ -26,11 +26,16 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(240);
 pub(super) const THREAD_TIMEOUT: Duration = Duration::from_secs(270);
 /// The attempts of a case with [`Profile::delivers_inexactly`].
 const INEXACT_ATTEMPTS: usize = 5;
+/// The attempts of a case whose failures a busy machine can explain.
+const TIMING_ATTEMPTS: usize = 3;
 
 /// Runs a case in one mode of an adapter, on its own runtime and thread.
 ///
 /// A case that hangs fails with the step at which it hung. It fails after at most 270 s of real
 /// time. If it is still running then, its thread is abandoned.
+///
+/// On a real clock, a case that only misses a time limit has three attempts, because a busy machine
+/// can cause that too.
 pub fn run_case(adapter: &Arc<dyn Adapter>, profile: &Profile, case: &Case, seed: u64) -> Checked {
     run_case_within(
         THREAD_TIMEOUT,
@@ -51,18 +56,32 @@ pub(super) fn run_case_within(
     seed: u64,
     progress: &Progress,
 ) -> Checked {
-    let attempt = || run_once(limit, adapter, profile, case, seed, progress);
-    if profile.delivers_inexactly && profile.plugin.is_none() {
-        for _ in 1..INEXACT_ATTEMPTS {
-            match attempt() {
-                Err(failure) if failure.kind() == FailureKind::Subject => {
-                    progress.repeat_after(failure);
-                }
-                result => return result,
+    let mut attempts = 1;
+    loop {
+        match run_once(limit, adapter, profile, case, seed, progress) {
+            Err(failure) if attempts < max_attempts(profile, &failure) => {
+                progress.repeat_after(failure);
+                attempts += 1;
             }
+            Err(failure) if attempts > 1 && failure.kind() == FailureKind::Subject => {
+                return Err(failure.with_note(&format!("the case failed {attempts} times")));
+            }
+            result => return result,
         }
     }
-    attempt()
+}
+
+/// Returns the number of attempts after which this failure is blamed on the plugin.
+fn max_attempts(profile: &Profile, failure: &Failure) -> usize {
+    if failure.kind() != FailureKind::Subject {
+        1
+    } else if profile.delivers_inexactly && profile.plugin.is_none() {
+        INEXACT_ATTEMPTS
+    } else if failure.is_timing() && profile.clock == Clock::Real {
+        TIMING_ATTEMPTS
+    } else {
+        1
+    }
 }
 
 fn run_once(

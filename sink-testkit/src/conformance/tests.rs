@@ -13,7 +13,7 @@ use super::case::CaseFn;
 use super::progress::Progress;
 use super::run::{THREAD_TIMEOUT, run_case_within};
 use super::runner::{Play, Report, play_all};
-use super::{Adapter, Case, Checked, Failure, FailureKind, Fault, cases_of};
+use super::{Adapter, Case, Checked, Clock, Failure, FailureKind, Fault, cases_of};
 use crate::reference::ReferenceAdapter;
 
 fn broken() -> Checked {
@@ -146,6 +146,37 @@ fn a_case_that_hangs_names_its_step() {
     });
     let text = "deliver`: expected completion within 1s of real time; observed still running";
     assert_eq!(blocks, (FailureKind::Subject, format!("hangs at `{text}")));
+}
+
+#[test]
+fn only_a_timing_failure_on_a_real_clock_is_repeated() {
+    static RUNS: AtomicUsize = AtomicUsize::new(0);
+    let late: CaseFn = |_| Box::pin(async { broken().map_err(Failure::timing) });
+    let wrong: CaseFn = |_| Box::pin(async { broken() });
+    let late_once: CaseFn = |_| {
+        Box::pin(async {
+            match RUNS.fetch_add(1, Ordering::Relaxed) {
+                0 => broken().map_err(Failure::timing),
+                _ => Ok(()),
+            }
+        })
+    };
+
+    for (clock, run, passes, repeats) in [
+        (Clock::Real, late_once, true, 1),
+        (Clock::Real, late, false, 2),
+        (Clock::Real, wrong, false, 0),
+        (Clock::Paused, late, false, 0),
+    ] {
+        let adapter: Arc<dyn Adapter> = Arc::new(ReferenceAdapter::honest());
+        let (mut profile, progress) = (adapter.profiles().remove(0), Progress::new());
+        profile.clock = clock;
+        let case = Case::new("a_case", "a rule", run);
+
+        let result = run_case_within(THREAD_TIMEOUT, &adapter, &profile, &case, 1, &progress);
+        let repeated = progress.coverage().repeated_after.len();
+        assert_eq!((result.is_ok(), repeated), (passes, repeats));
+    }
 }
 
 #[test]

@@ -82,7 +82,9 @@ async fn deliveries_share_requests_as_declared(context: &Context<'_>) -> Checked
         true => vec![count],
         false => vec![1; count],
     };
-    check_eq("messages of each request", &expected, &sizes)?;
+    // On a busy machine, the linger time can end before a batch is complete.
+    check_eq("messages of each request", &expected, &sizes)
+        .map_err(|failure| failure.timing_if(sizes.len() > expected.len()))?;
     for request in requests {
         let distinct: BTreeSet<&String> = request.entry_ids.iter().collect();
         let step = "distinct ids of entries";
@@ -103,7 +105,8 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
     let most = sink.requests()?;
     let most = most.iter().map(|request| request.envelopes.len()).max();
     let step = "the most messages of a request";
-    check_eq(step, &Some(limits.max_entries), &most)?;
+    check_eq(step, &Some(limits.max_entries), &most)
+        .map_err(|failure| failure.timing_if(most < Some(limits.max_entries)))?;
     all_succeeded("more callers than a request holds", answers)?;
     sink.all_once().await?;
 

@@ -8,6 +8,7 @@ use super::errors::with_wrong_secret;
 use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
+use crate::conformance::failure::is_timeout;
 use crate::conformance::producer::Producer;
 use crate::conformance::{Capability, Case, Checked, Failure, check_eq};
 
@@ -42,7 +43,9 @@ async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Ch
     run_check(context, step, &usable)
         .await?
         .ok_or_else(|| Failure::unclaimed(FEATURE))?
-        .map_err(|error| Failure::new(step, "Ok", ErrorChain(&error).to_string()))?;
+        .map_err(|error| {
+            Failure::new(step, "Ok", ErrorChain(&error).to_string()).timing_if(is_timeout(&error))
+        })?;
 
     let missing = context.producer_to(context.fixture.missing())?;
     let mut unusable = vec![("check a missing destination", missing)];

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::conformance::context::Context;
 use crate::conformance::early::EarlyResult;
+use crate::conformance::failure::is_timeout;
 use crate::conformance::producer::{Producer, succeeded};
 use crate::conformance::{Checked, Clock, Failure, StoredMessage, check, check_eq};
 
@@ -36,7 +37,8 @@ pub(super) fn check_error(
 ) -> Checked {
     check_eq(step, &class.as_str(), &error.class().as_str())
         .and_then(|()| check_eq(step, &outcome, &error.outcome()))
-        .map_err(|failure| failure.with_error(error))
+        // A timeout can hide the expected error, or expire before the request is sent.
+        .map_err(|failure| failure.with_error(error).timing_if(is_timeout(error)))
 }
 
 /// Checks that the error is `Permanent`, with the outcome `NotStored`.
@@ -151,7 +153,7 @@ pub(super) async fn ends_by<T>(
         value = what => Ok(value),
         () = expiry => {
             let expected = format!("completion within {:?}", limit + slack);
-            Err(Failure::new(step, expected, "still running"))
+            Err(Failure::new(step, expected, "still running").timing())
         }
     }
 }

@@ -182,6 +182,7 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
                     "an immediate rejection",
                     "a delivery that is still pending",
                 )
+                .timing()
             });
             let error = failed(&step, answer?)?;
             let pause = ErrorClass::RetryAfter(Duration::ZERO);

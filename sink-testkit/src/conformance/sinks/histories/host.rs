@@ -14,6 +14,7 @@ use super::super::helpers::{check_retried, poll_at_most};
 use super::ledger::{Ledger, max_copies};
 use super::step::{Step, Target};
 use crate::conformance::context::Context;
+use crate::conformance::failure::is_timeout;
 use crate::conformance::producer::failed;
 use crate::conformance::{Capability, Checked, Destination, Fixture, Profile, check};
 
@@ -290,7 +291,8 @@ impl<'c> Host<'c> {
                 "a delivery without a fault",
                 "Ok",
                 observed,
-            )?;
+            )
+            .map_err(|it| it.timing_if(is_timeout(&error) && limit < profile.patience()))?;
 
             sleep(backoff).await;
             backoff = (backoff * 2).min(profile.patience() / 100);

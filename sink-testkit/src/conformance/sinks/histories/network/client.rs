@@ -148,14 +148,15 @@ impl<'c> Client<'c> {
             .map(|it| self.ledger.deliver(&*self.sink, it, ctx));
         let began = Instant::now();
         let results = self.in_time("a delivery", join_all(all)).await?;
-        // `in_time` ends long before this timeout, unless its timer cannot run.
+        // `in_time` ends long before this timeout, unless its timer cannot run or the machine is
+        // very busy.
         if self.timeout == Timeout::Long
             && began.elapsed() >= self.timeout.of(self.context.profile)
             && let Some(Err(error)) = results.iter().find(|it| it.is_err())
         {
             let observed = "a blocked runtime until the sink's timeout";
             let failure = Failure::new("a delivery", "other tasks to keep running", observed);
-            return Err(failure.with_error(error));
+            return Err(failure.with_error(error).timing());
         }
 
         let mut by_key: HashMap<&str, Vec<String>> = HashMap::new();
@@ -194,9 +195,27 @@ impl<'c> Client<'c> {
         tokio::select! {
             biased;
             value = call => Ok(value),
-            () = sleep_in_ticks(limit) => {
-                Err(Failure::new(step, expected, format!("still running after {limit:?}")))
+            () = self.expiry(limit) => {
+                let observed = format!("still running after {limit:?}");
+                Err(Failure::new(step, expected, observed).timing())
             }
+        }
+    }
+
+    /// Sleeps in ticks, so that a stall of the whole process, however long, uses up only one tick.
+    ///
+    /// With a long timeout, the limit counts from the last time that a fault acted, because a sink
+    /// cannot be faster than the proxy that slows its bytes down.
+    async fn expiry(&self, limit: Duration) {
+        let hits = || self.proxy.traffic().hits;
+        let mut waited = Duration::ZERO;
+        while waited < limit {
+            let before = hits();
+            sleep(TICK).await;
+            waited = match self.timeout {
+                Timeout::Long if hits() > before => Duration::ZERO,
+                _ => waited + TICK,
+            };
         }
     }
 
@@ -338,11 +357,4 @@ fn build(context: &Context<'_>, to: &Destination, timeout: Timeout) -> Checked<A
 
 fn of_proxy(problem: impl ToString) -> Failure {
     Failure::of_kit("Capability::Proxy", problem.to_string())
-}
-
-/// Sleeps in ticks, so that a stall of the whole process, however long, uses up only one tick.
-async fn sleep_in_ticks(duration: Duration) {
-    for _ in 0..duration.as_millis().div_ceil(TICK.as_millis()) {
-        sleep(TICK).await;
-    }
 }

@@ -17,7 +17,7 @@ use crate::conformance::proxy::Break;
 use crate::conformance::proxy::Direction::{Request, Response};
 use crate::conformance::proxy::TransportFault::{self, Refuse, Stall};
 use crate::conformance::sinks::errors::refused_credentials;
-use crate::conformance::{Checked, check};
+use crate::conformance::{Checked, Failure, check};
 
 /// The number of sinks that are retired together.
 const GENERATION: usize = 6;
@@ -38,18 +38,34 @@ impl Baseline {
     pub(super) async fn measure(client: &Client<'_>) -> Checked<Self> {
         client.recover_fully().await?;
         // Batching depends on timing, so one measurement may be hard to repeat.
-        let first = bytes_in_flight(client, usize::MAX).await?;
+        let first = Self::concurrency(client, usize::MAX).await?;
         Ok(Self {
-            bytes_in_flight: first.min(bytes_in_flight(client, first).await?),
+            bytes_in_flight: first.min(Self::concurrency(client, first).await?),
             connections: client.proxy.traffic().open,
             tasks: tasks(),
         })
     }
 
+    /// Returns the bytes in flight. After a timeout, the sink writes to a new connection, so later
+    /// bytes would overstate its concurrency.
+    async fn concurrency(client: &Client<'_>, enough: usize) -> Checked<usize> {
+        const ATTEMPTS: usize = 3;
+        for _ in 0..ATTEMPTS {
+            match bytes_in_flight(client, enough).await?.before_timeout {
+                0 => client.recover_fully().await?,
+                bytes => return Ok(bytes),
+            }
+        }
+
+        let check = "concurrency after faults (raise Profile::fault_timeout)";
+        client.context.unchecked(check);
+        Ok(0)
+    }
+
     pub(super) async fn check(&self, client: &Client<'_>) -> Checked {
         let enough = self.bytes_in_flight * 4 / 5;
         let under_load = async || {
-            let bytes = bytes_in_flight(client, enough).await?;
+            let bytes = bytes_in_flight(client, enough).await?.total;
             let traffic = client.proxy.traffic();
             // On a busy machine the measurement can time out and empty a pool, which could not
             // connect during the next one.
@@ -64,6 +80,7 @@ impl Baseline {
                 expected,
                 bytes.to_string(),
             )
+            .map_err(Failure::timing)
             .and(at_most("broken connections left open", 1, traffic.dead))
             .and(at_most(
                 "open connections",
@@ -82,13 +99,21 @@ impl Baseline {
     }
 }
 
+/// The bytes that a sink has sent without receiving a response.
+pub(super) struct Sent {
+    total: usize,
+    /// The bytes that were counted before any delivery could time out.
+    before_timeout: usize,
+}
+
 /// Measures how much the sink sends without receiving a response, up to `enough`. Unlike a count
 /// of connections, this covers pools, pipelines and batches alike.
-pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Checked<usize> {
+pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Checked<Sent> {
     client.inject(Stall(Response, 0)).await?;
     let before = client.proxy.traffic().bytes(Request);
     let sent = || client.proxy.traffic().bytes(Request) - before;
     let is_stalled = Cell::new(true);
+    let first_timeout = Instant::now() + client.timeout.of(client.context.profile);
 
     let ctx = client.context.first_attempt();
     let envelopes = client.envelopes(WIDTH, 16);
@@ -108,13 +133,22 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
         for _ in (0..100).take_while(|_| sent() == 0) {
             sleep(TICK / 2).await;
         }
+
+        let mut bytes = Sent {
+            total: 0,
+            before_timeout: 0,
+        };
         for _ in 0..10 {
             sleep(client.context.profile.margin() / 15).await;
-            if sent() >= enough {
+            bytes.total = sent();
+            if Instant::now() < first_timeout {
+                bytes.before_timeout = bytes.total;
+            }
+            if bytes.total >= enough {
                 break;
             }
         }
-        let bytes = sent();
+
         is_stalled.set(false);
         client.heal().await.map(|()| bytes)
     };
