@@ -299,6 +299,9 @@ pub trait Fixture: Send + Sync {
     }
 
     /// Stores the body, attributes and key of each message, in order, without using the plugin.
+    ///
+    /// A body can contain any bytes. Return an error if the broker cannot store them: the summary
+    /// then names that body as not tested.
     async fn put(
         &self,
         _destination: &Destination,

@@ -20,6 +20,10 @@ use super::fixture::SourceOptions;
 use super::profile::Capability;
 use super::stored::{Destination, StoredMessage};
 
+/// Half of [`Profile::patience`](super::Profile::patience) on a real clock, so that a message whose
+/// lease has to expire still arrives in time.
+const AMPLE_LEASE: Duration = Duration::from_secs(15);
+
 pub(super) type Deliveries = Vec<Box<dyn Delivery>>;
 
 /// A destination, and a subscription to it.
@@ -116,7 +120,16 @@ impl Context<'_> {
 
     /// Returns options with a longer lease, so that leases do not expire on a busy machine.
     pub(super) fn long_lease(&self) -> SourceOptions {
-        let lease = self.profile.lease * 3;
+        self.lease_up_to(self.profile.lease * 3)
+    }
+
+    /// Returns options with a lease that outlasts the delays of an overloaded machine, for a case
+    /// that does not wait for a lease to end.
+    pub(super) fn ample_lease(&self) -> SourceOptions {
+        self.lease_up_to(AMPLE_LEASE.max(self.profile.lease * 3))
+    }
+
+    fn lease_up_to(&self, lease: Duration) -> SourceOptions {
         SourceOptions {
             lease: lease.min(self.profile.max_lease.unwrap_or(lease)),
             ..self.options()
@@ -500,6 +513,11 @@ impl<'c> Queue<'c> {
     /// Receives until `count` deliveries have arrived.
     pub(super) async fn take(&self, count: usize) -> Checked<Deliveries> {
         let mut taken = Vec::new();
+        self.take_into(&mut taken, count).await.map(|()| taken)
+    }
+
+    /// Like [`Queue::take`], but leaves the caller the deliveries that arrived before a failure.
+    pub(super) async fn take_into(&self, taken: &mut Deliveries, count: usize) -> Checked {
         let mut begun = Instant::now();
         while taken.len() < count {
             let more = self.receive(count - taken.len()).await?;
@@ -513,7 +531,7 @@ impl<'c> Queue<'c> {
                 sleep(Duration::from_millis(10)).await;
             }
         }
-        Ok(taken)
+        Ok(())
     }
 
     /// Receives the next delivery, and checks that it contains the hook with this id.

@@ -92,15 +92,30 @@ pub(super) fn check_content(
     put: &StoredMessage,
     (body, attributes): (&[u8], &[(String, Bytes)]),
 ) -> Checked {
-    let is_same =
-        put.body == body || context.has(Capability::Copies) && is_same_hook(&put.body, body);
-    check(
-        is_same,
-        "the body",
-        "the bytes that were put",
-        "different bytes",
-    )?;
+    if !(context.has(Capability::Copies) && is_same_hook(&put.body, body)) {
+        check_body(&format!("hook {}", put.envelope_id()), &put.body, body)?;
+    }
+    check_attributes(put, attributes)
+}
 
+/// Checks that the message with this name has the body that was put. A failure shows only sizes.
+pub(super) fn check_body(name: &str, put: &[u8], seen: &[u8]) -> Checked {
+    let (size, offset) = (seen.len(), common_prefix(put, seen));
+    check(
+        put == seen,
+        &format!("the body of {name}"),
+        format!("the {} bytes that were put", put.len()),
+        format!("{size} bytes, which differ from offset {offset}"),
+    )
+}
+
+/// Returns the number of leading bytes that two bodies share.
+pub(super) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
+    let pairs = one.iter().zip(other);
+    pairs.take_while(|(one, other)| one == other).count()
+}
+
+pub(super) fn check_attributes(put: &StoredMessage, attributes: &[(String, Bytes)]) -> Checked {
     for (name, value) in &put.attributes {
         let mut seen = attributes.iter().filter(|(known, _)| known == name);
         let is_same = seen.next().is_some_and(|(_, seen)| seen == value);

@@ -1,5 +1,6 @@
 //! The conformance cases of sources, by subject.
 
+mod bodies;
 mod cancellation;
 mod copies;
 mod dead_letters;
@@ -22,6 +23,7 @@ use super::case::Case;
 
 /// Every source case. If the first one fails, the results of the others are meaningless.
 pub(super) const CASES: &[&[Case]] = &[
+    bodies::CASES,
     receive::CASES,
     receive_faults::CASES,
     network::CASES,

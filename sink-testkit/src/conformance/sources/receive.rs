@@ -1,29 +1,21 @@
-//! Cases for receiving: every message arrives unchanged, at one subscription of each group.
+//! Cases for receiving: every message arrives at one subscription of each group.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::Settlement;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::helpers::check_content;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::queue::{Queue, check_same, ids_of};
 use crate::conformance::scan::absent;
 use crate::conformance::{
-    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, StoredMessage, check,
-    check_eq,
+    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
-    case!(
-        receive_matches_what_was_sent,
-        "every message arrives unchanged with its attributes and key, including a message of the \
-         maximum size and messages that are not hooks"
-    ),
     case!(
         receive_waits_for_a_first_message,
         "a receive waits until a message arrives or the wait time elapses; an empty result is not \
@@ -64,53 +56,6 @@ pub(super) const CASES: &[Case] = &[
         "no Debug text of a source, a subscription or a delivery shows a payload or a secret"
     ),
 ];
-
-/// The size of the largest test body if the profile declares no limit. A client needs several reads
-/// for a body of this size.
-const LARGE: usize = 256 * 1024;
-
-async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
-    let limit = context.profile.guarantees.max_message_bytes;
-    // The bytes vary, so that a missing or misplaced chunk is detected.
-    let largest = (0..limit.unwrap_or(LARGE)).map(|at| b'a' + (at / 977 % 26) as u8);
-    let foreign = [
-        Bytes::from_static(br#"{"v":1,"id":"#),
-        Bytes::from_static(br#"{"v":99,"parcel":"none"}"#),
-        Bytes::from_static(b"ship 14 has docked at quay 7"),
-        largest.collect(),
-    ];
-    let mut sent = vec![context.hook(), context.hook_of("größer \\u{1F4E6} \\t")];
-    for (number, body) in foreign.into_iter().enumerate() {
-        sent.push(StoredMessage::new(body).with_key(format!("berth-{number}")));
-    }
-
-    let destination = context.destination().await?;
-    if context.destinations().await?.is_empty() {
-        let text = "`destinations` lists nothing after `create` made a destination";
-        return Err(Failure::of_kit("list the destinations", text));
-    }
-    context.put(&destination, &sent).await?;
-
-    // The largest message can keep a busy machine from extending a short lease.
-    let (options, plan) = (context.long_lease(), context.plan_for(&destination));
-    let queue = context.subscribe_with(destination, options, plan).await?;
-    let is_ordered = context.has(Capability::Order);
-    check_eq("is_ordered", &is_ordered, &queue.subscription.is_ordered())?;
-
-    for delivery in queue.take(sent.len()).await? {
-        let received = delivery.received();
-        let put = sent.iter().position(|sent| sent.body == *received.body());
-        let put = put
-            .ok_or_else(|| Failure::new("the body", "the bytes that were put", "different bytes"));
-        let put = sent.remove(put?);
-        check_content(context, &put, (received.body(), received.attributes()))?;
-        if is_ordered {
-            check_eq("the key", &put.key.as_deref(), &received.group())?;
-        }
-        context.settle_ok(delivery, Settlement::Ack).await?;
-    }
-    queue.expect_unsettled(0).await
-}
 
 async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;

@@ -17,12 +17,40 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "ends each body with a line break",
         "receive_matches_what_was_sent",
-        "the body: expected the bytes that were put",
+        "the body of a hook: expected the",
         Seam::Received(|received, _| {
             rebuilt(&received, |_, body, _| {
                 *body = [body, &b"\n"[..]].concat().into();
             })
         }),
+    ),
+    Mutant::new(
+        "decodes each body as text",
+        "receive_matches_what_was_sent",
+        "the body of a message with every byte value: expected the 256 bytes that were put; \
+         observed 512 bytes, which differ from offset 128",
+        Seam::Received(|received, _| {
+            rebuilt(&received, |_, body, _| {
+                *body = String::from_utf8_lossy(body).into_owned().into();
+            })
+        }),
+    ),
+    Mutant::new(
+        "trims the white space around a body",
+        "receive_matches_what_was_sent",
+        "the body of a message with line breaks: expected",
+        Seam::Received(|received, _| {
+            rebuilt(&received, |_, body, _| {
+                *body = body.slice_ref(body.trim_ascii())
+            })
+        }),
+    ),
+    Mutant::new(
+        "takes the first read of a body for all of it",
+        "receive_matches_what_was_sent",
+        "the body of the largest message: expected the 262144 bytes that were put; observed 65536 \
+         bytes",
+        Seam::Received(|received, _| rebuilt(&received, |_, body, _| body.truncate(65_536))),
     ),
     Mutant::new(
         "drops the attributes of a message",
@@ -39,7 +67,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "skips messages that are not hooks",
         "receive_matches_what_was_sent",
-        "received deliveries: expected 6; observed 2",
+        "expected 6; observed 2\nnot received: a message of incomplete JSON (12 bytes), ",
         Seam::Reply(|_, reply| {
             retain(reply, |handed| {
                 Message::decode(&handed.message.body).is_ok()
