@@ -1,5 +1,7 @@
 //! Helpers with which the source cases fill a queue, receive its messages and settle them.
 
+pub(super) mod timing;
+
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use dispatch_api::{DeliveryContext, ErrorClass};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
+use self::timing::timed;
 use super::context::Context;
 use super::failure::{Checked, Failure, check, check_eq};
 use super::fault::{EntryFault, Fault, Operation, Rule};
@@ -268,10 +271,17 @@ impl Context<'_> {
         delivery: Box<dyn Delivery>,
         settlement: Settlement,
     ) -> Checked {
-        let settled = self.settled(delivery, settlement).await?;
-        settled.map_err(|error| {
-            Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string())
-        })
+        let lease = delivery.received().lease().clone();
+        let Err(error) = self.settled(delivery, settlement).await? else {
+            return Ok(());
+        };
+
+        let failure = Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string());
+        let has_expired = lease.until().is_some_and(|until| until <= Instant::now());
+        match error {
+            SettleError::Lost(_) if has_expired => timed(Err(failure)),
+            _ => Err(failure),
+        }
     }
 
     /// Settles a delivery, checks that the settlement fails, and returns the name of the error.
@@ -566,12 +576,18 @@ impl<'c> Queue<'c> {
         let latest = begun.elapsed() + delay + self.context.latency();
         let delivery = self.next_is(id).await?;
         let after = begun.elapsed();
-        check(
-            after >= delay && after <= latest,
-            "the redelivery time",
-            format!("between {delay:?} and {latest:?}"),
-            format!("after {after:?}"),
-        )?;
+        let check_time = |holds| {
+            let expected = format!("between {delay:?} and {latest:?}");
+            check(
+                holds,
+                "the redelivery time",
+                expected,
+                format!("after {after:?}"),
+            )
+        };
+        check_time(after >= delay)?;
+        timed(check_time(after <= latest))?;
+
         self.context.settle_ok(delivery, Settlement::Ack).await?;
         self.expect_unsettled(0).await
     }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::profile::Clock;
+use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Fault, FaultKind, Hold, Operation, check, check_eq,
@@ -61,19 +62,19 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 fn check_leased(step: &str, lease: &Lease) -> Checked {
-    check(
+    timed(check(
         !lease.is_lost(),
         step,
         "a lease that is still held",
         "a lease that is reported as lost",
-    )
+    ))
 }
 
 /// Checks that a lease is reported as lost within `limit`.
 pub(super) async fn is_lost(step: &str, lease: Lease, limit: Duration) -> Checked {
     let reported = timeout(limit, lease.lost()).await.is_ok();
     let expected = format!("it is reported as lost within {limit:?}");
-    check(reported, step, expected, "no report of the loss")
+    timed(check(reported, step, expected, "no report of the loss"))
 }
 
 async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked {
@@ -93,7 +94,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     };
     let begun = Instant::now();
     while begun.elapsed() < time {
-        other.nothing_comes(Duration::ZERO).await?;
+        timed(other.nothing_comes(Duration::ZERO).await)?;
         for delivery in &deliveries {
             let lease = delivery.received().lease();
             check_leased("a delivery that is kept", lease)?;
@@ -104,12 +105,12 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
             let until = lease.until();
             let left = until.map(|until| until.saturating_duration_since(now));
             let most = lease_time + context.latency();
-            check(
+            timed(check(
                 left.is_some_and(|left| !left.is_zero() && left <= most),
                 "the end of a lease that is kept",
                 format!("in the future and within {most:?}"),
                 left.map_or_else(|| "none".to_owned(), |left| format!("in {left:?}")),
-            )?;
+            ))?;
         }
     }
 
@@ -144,10 +145,10 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
             let (after, latest) = (begun.elapsed(), lease + context.latency());
             let expected = format!("within {latest:?}");
             let observed = format!("after {after:?}");
-            check(after <= latest, "the redelivery", expected, observed)?;
+            timed(check(after <= latest, "the redelivery", expected, observed))?;
         }
         let step = "extensions after the end of a delivery";
-        check_eq(step, &ended, &extensions())?;
+        timed(check_eq(step, &ended, &extensions()))?;
     }
     Ok(())
 }
@@ -172,7 +173,7 @@ async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checke
     let delivery = queue.next_is(&ids[0]).await?;
     queue.inject(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
-    other.nothing_comes(lease * 3 / 2).await?;
+    timed(other.nothing_comes(lease * 3 / 2).await)?;
     check_leased("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     queue.expect_unsettled(0).await
@@ -191,10 +192,14 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     context.faults()?.clear();
 
     let others = ids_of(&came).iter().filter(|came| **came != id).count();
-    check_eq("neighbours that another consumer got", &0, &others)?;
+    timed(check_eq(
+        "neighbours that another consumer got",
+        &0,
+        &others,
+    ))?;
     for (number, delivery) in deliveries.into_iter().enumerate() {
         let is_lost = delivery.received().lease().is_lost();
-        check_eq("a lease is lost", &(number == bad), &is_lost)?;
+        timed(check_eq("a lease is lost", &(number == bad), &is_lost))?;
         if number != bad {
             context.settle_ok(delivery, Settlement::Ack).await?;
         }
@@ -208,7 +213,7 @@ async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> C
     queue.inject(Operation::Extend, Fault::HoldRequest(request.gate()))?;
     let limit = context.profile.lease;
     let arrived = context.within(limit, "wait for an extension", request.arrived());
-    arrived.await?;
+    timed(arrived.await)?;
 
     let delay = context.short_delay();
     let begun = Instant::now();

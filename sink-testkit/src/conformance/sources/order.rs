@@ -57,7 +57,7 @@ impl Running {
 
 async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     const KEYS: usize = 3;
-    let (queue, _) = context.queue_with(context.long_lease(), 0).await?;
+    let (queue, _) = context.queue_with(context.ample_lease(), 0).await?;
     let hooks = (0..30).map(|number| context.hook().with_key(format!("quay-{}", number % KEYS)));
     let hooks: Vec<StoredMessage> = hooks.collect();
     let ids = context.put(&queue.destination, &hooks).await?;

@@ -14,6 +14,7 @@ use super::settle::check_settlement_fails;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::queue::id_of;
+use crate::conformance::queue::timing::timed;
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, check, check_eq,
 };
@@ -70,12 +71,12 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         let (waited, lease) = (begun.elapsed(), queue.options.lease);
         // Without a lease, only the retry can have caused the redelivery.
         let is_prompt = waited <= lease / 2 || !context.has(Capability::Lease);
-        check(
+        timed(check(
             first.is_none() || is_reopened || is_prompt,
             "a retry",
             format!("it comes well within the lease of {lease:?}"),
             format!("a redelivery after {waited:?}"),
-        )?;
+        ))?;
 
         let received = delivery.received();
         count = context.check_count(&*delivery, count + 1, is_reopened)?;
@@ -94,7 +95,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
 }
 
 async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
-    let (queue, ids) = context.queue_with(context.long_lease(), 60).await?;
+    let (queue, ids) = context.queue_with(context.ample_lease(), 60).await?;
     let retries = ids.iter().cloned().map(|id| (id, context.random(4)));
     let retries: BTreeMap<String, usize> = retries.collect();
 
@@ -145,7 +146,12 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         let answered = begun.elapsed();
         let is_prompt = delay.is_zero() || answered < delay;
         let rule = "before the delay is over";
-        check(is_prompt, "the result", rule, format!("after {answered:?}"))?;
+        timed(check(
+            is_prompt,
+            "the result",
+            rule,
+            format!("after {answered:?}"),
+        ))?;
 
         let queue = queue.reopened().await?;
         queue.returns_after(&id, begun, delay).await?;

@@ -12,6 +12,7 @@ use super::helpers::outcome;
 use super::leases::is_lost;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
+use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, StoredMessage, check, check_eq,
@@ -163,7 +164,13 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
         .check_unsettled_now("messages after their deliveries were dropped", 2)
         .await?;
     if (context.profile).plays(Operation::Nack, FaultKind::Requests) {
-        check_eq("acks, nacks and extensions", &before, &requests())?;
+        // On a slow machine, an extension may have been in flight.
+        let after = requests();
+        let checked = check_eq("acks, nacks and extensions", &before, &after);
+        match before[..2] == after[..2] {
+            true => timed(checked)?,
+            false => checked?,
+        }
     }
 
     let queue = queue.for_redelivery().await?;

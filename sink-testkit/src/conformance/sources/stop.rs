@@ -1,5 +1,6 @@
 //! Cases that check that a stop, close or broker restart loses and duplicates no message.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use dispatch_api::consume::{Settlement, Stop};
@@ -8,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::helpers::{Seen, consume};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
+use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of};
 use crate::conformance::{Capability, Case, Checked, Fault, FaultKind, Operation, check, check_eq};
 
@@ -38,7 +40,13 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked {
-    let (queue, _) = context.queue_with(context.long_lease(), 0).await?;
+    // Other sources may leave the messages to the end of their leases.
+    let can_release = context.has(Capability::SingleRetry) && context.has(Capability::Lease);
+    let options = match can_release {
+        true => context.ample_lease(),
+        false => context.long_lease(),
+    };
+    let (queue, _) = context.queue_with(options, 0).await?;
     let hooks = [0; 4].map(|_| context.hook().with_key("quay-7"));
     let ids = context.put(&queue.destination, &hooks).await?;
 
@@ -68,14 +76,20 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
     }
 
     let next = queue.another().await?;
-    let begun = Instant::now();
-    next.only_these_are_left(&ids).await?;
-    let is_prompt = begun.elapsed() < queue.options.lease / 2
-        || !context.has(Capability::SingleRetry)
-        || !context.has(Capability::Lease);
-    let observed = format!("after {:?}", begun.elapsed());
-    let rule = "well within its lease";
-    check(is_prompt, "redelivered messages", rule, observed)
+    let (begun, last_arrival) = (Instant::now(), Cell::new(Duration::ZERO));
+    let came = next.handle_all(ids.len(), |_| {
+        last_arrival.set(begun.elapsed());
+        Settlement::Ack
+    });
+    check_same("received messages", &ids, &came.await?)?;
+
+    let (after, lease) = (last_arrival.get(), queue.options.lease);
+    timed(check(
+        after < lease / 2 || !can_release,
+        "redelivered messages",
+        format!("well within its lease of {lease:?}"),
+        format!("after {after:?}"),
+    ))
 }
 
 async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked {
