@@ -419,7 +419,7 @@ impl<'c> Queue<'c> {
     /// Closes the subscription, and fails the case if that takes too long.
     pub(super) async fn close(&self) -> Checked {
         let profile = self.context.profile;
-        let limit = profile.wait + profile.timeout * 4 + profile.margin();
+        let limit = self.options.wait + profile.timeout * 4 + profile.margin();
         let closing = self.subscription.close();
         self.context.within(limit, "close", closing).await
     }
@@ -492,7 +492,7 @@ impl<'c> Queue<'c> {
     pub(super) async fn try_receive(&self, max: usize) -> Checked<Result<Deliveries, SourceError>> {
         let max = NonZeroUsize::new(max).expect("a case requests at least one message");
         let profile = self.context.profile;
-        let limit = profile.wait + profile.timeout * 2 + profile.margin();
+        let limit = self.options.wait + profile.timeout * 2 + profile.margin();
         let receiving = self.subscription.receive(max);
         self.context.within(limit, "receive", receiving).await
     }

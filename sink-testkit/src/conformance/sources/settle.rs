@@ -18,6 +18,9 @@ use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, StoredMessage, check, check_eq,
 };
 
+/// The shortest wait of a receive with which a blocked ack differs clearly from a slow one.
+const LONG_WAIT: Duration = Duration::from_secs(3);
+
 pub(super) const CASES: &[Case] = &[
     case!(
         ack_and_drop_consume_for_good,
@@ -27,6 +30,10 @@ pub(super) const CASES: &[Case] = &[
     case!(
         settlement_is_of_one_message,
         "an ack, a drop or a retry changes no other message that is held"
+    ),
+    case!(
+        ack_does_not_wait_for_a_receive,
+        "an ack does not wait until an open receive of its subscription ends"
     ),
     case!(
         unsettled_messages_come_back,
@@ -136,6 +143,60 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     match context.has(Capability::Lease) {
         true => check_same("redelivered messages", &expected, &came),
         false => Ok(()),
+    }
+}
+
+async fn ack_does_not_wait_for_a_receive(context: &Context<'_>) -> Checked {
+    let unproved = |reason: &str| {
+        Err(Failure::unproved(format!(
+            "an ack during a receive ({reason})"
+        )))
+    };
+    let wait = LONG_WAIT.max(context.profile.wait);
+    let ack = |delivery| {
+        let step = format!("an ack while a receive waits for {wait:?}");
+        let acking = context.settle_ok(delivery, Settlement::Ack);
+        async move { timed(context.within(wait * 2 / 3, &step, acking).await)? }
+    };
+
+    let mut options = context.long_lease();
+    options.wait = wait;
+    let destination = context.destination().await?;
+    if context.try_source(&destination, &options).is_err() {
+        return unproved("the source rejects a long wait");
+    }
+    let ids = context.put_hooks(&destination, 1).await?;
+    let plan = context.plan_for(&destination);
+    let queue = context.subscribe_with(destination, options, plan).await?;
+    let delivery = queue.next_is(&ids[0]).await?;
+
+    // A source may end a receive early in order to acknowledge, so only the ack's time counts.
+    let receiving = async {
+        loop {
+            if let Err(failure) = queue.try_receive(1).await {
+                return failure;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let acking = async {
+        sleep(wait / 10).await;
+        ack(delivery).await
+    };
+    let failure = tokio::select! {
+        failure = receiving => return Err(failure),
+        acked = acking => match acked {
+            Ok(()) => return queue.expect_unsettled(0).await,
+            Err(failure) => failure,
+        },
+    };
+
+    // The receive is not the cause if the source's acks are always slow.
+    let (_queue, _, delivery) = context.received().await?;
+    let acking = context.settle_ok(delivery, Settlement::Ack);
+    match timeout(wait / 3, acking).await {
+        Ok(acked) => acked.and(Err(failure)),
+        Err(_) => unproved("acks are slow without one too"),
     }
 }
 

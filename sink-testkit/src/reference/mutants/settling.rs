@@ -79,6 +79,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
+        "sends its acks on the connection that a receive occupies",
+        "ack_does_not_wait_for_a_receive",
+        "an ack while a receive waits for 3s: expected completion within 2s",
+        Seam::Carry(|link, request| {
+            Box::pin(async move {
+                let _turn = link.own.turn.acquire().await;
+                link.wire.call(request).await
+            })
+        }),
+    ),
+    Mutant::new(
         "acks messages that are not hooks",
         "unsettled_messages_come_back",
         "messages while they are leased: expected 2; observed 1",
