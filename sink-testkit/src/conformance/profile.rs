@@ -325,7 +325,9 @@ pub enum Capability {
     Extension,
     /// The fixture can expire leases without notifying the source.
     Expire,
-    /// The source detects a late settlement of a message that another consumer now holds.
+    /// The source detects a late settlement of a message that another consumer now holds. With
+    /// [`Capability::Extension`], it also reports the lease of a held message as lost if the broker
+    /// delivers that message again.
     NoticesLoss,
     /// One message can be redelivered without the others.
     SingleRetry,

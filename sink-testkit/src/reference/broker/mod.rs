@@ -222,10 +222,20 @@ impl Broker {
         self.state().advanced += by;
     }
 
-    /// Closes all connections, so that the next request fails. Messages and leases are preserved.
+    /// Closes all connections, so that the next request fails. Messages are preserved, but a plain
+    /// queue forgets its leases.
     pub(super) fn restart(&self) {
         self.has_stale_connection.store(true, Ordering::SeqCst);
-        self.state().restarts += 1;
+        let mut state = self.state();
+        state.restarts += 1;
+
+        let queues = state.queues.values_mut();
+        let plain = queues.filter(|queue| queue.kind == QueueKind::Plain);
+        let messages = plain.flat_map(|queue| &mut queue.messages);
+        let turns = messages.flat_map(|message| message.turns.values_mut());
+        for turn in turns.filter(|turn| turn.is_leased) {
+            turn.ready_at = turn.ready_at.min(Instant::now());
+        }
     }
 
     /// Returns the vault's current key id and secret, or `None` if the vault is empty.

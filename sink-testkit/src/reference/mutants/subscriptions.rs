@@ -48,6 +48,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Reply(|_, reply| set_all_results(reply, &Ok(()))),
     ),
     Mutant::new(
+        "keeps a lease that the broker has forgotten in a restart",
+        "settlement_after_a_restart_affects_no_other_message",
+        "the lease of a held message that was delivered again: expected it is reported as lost",
+        Seam::Reply(|request, reply| {
+            if request.operation == Operation::Extend {
+                set_all_results(reply, &Ok(()));
+            }
+        }),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
         "abandons a lease after one failed extension",
         "lease_extension_failure_is_tried_again",
         "unexpected deliveries: expected 0; observed 1",
