@@ -358,7 +358,8 @@ pub struct SourceOptions {
     /// The consumer group. Sources in one group compete for messages. If the broker supports
     /// groups, each group gets every message.
     pub group: String,
-    /// How long a delivery is leased without an extension.
+    /// How long a delivery is leased without an extension. If the source has no such option, ignore
+    /// this value, and give every message the lease of the profile.
     pub lease: Duration,
     /// How long a receive waits for a first message.
     pub wait: Duration,

@@ -12,7 +12,7 @@ use crate::conformance::profile::Clock;
 use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
-    Capability, Case, Checked, Fault, FaultKind, Hold, Operation, check, check_eq,
+    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -56,8 +56,9 @@ pub(super) const CASES: &[Case] = &[
     .needs_faults(Operation::Extend, &[FaultKind::HoldRequest]),
     case!(
         lease_settings_are_bounded,
-        "a lease of zero or above the broker's maximum is rejected"
+        "a lease of zero or above the broker's maximum is rejected, if the source has such an option"
     )
+    .optional()
     .needs(&[Capability::Lease]),
 ];
 
@@ -246,8 +247,30 @@ async fn lease_settings_are_bounded(context: &Context<'_>) -> Checked {
             let opened = context.try_open(&destination, &options, &plan);
             opened.await?.is_ok()
         };
+        if is_accepted && !is_right && ignores_lease_option(context).await? {
+            return Err(Failure::unclaimed("an option for the lease"));
+        }
+
         let step = format!("a lease of {lease:?} is accepted");
         check_eq(&step, &is_right, &is_accepted)?;
     }
     Ok(())
+}
+
+/// Whether the length of a lease does not follow the options, as when the producer or the queue
+/// sets it.
+async fn ignores_lease_option(context: &Context<'_>) -> Checked<bool> {
+    let time_left = async |lease| {
+        let mut options = context.options();
+        options.lease = lease;
+        let (queue, ids) = context.queue_with(options, 1).await?;
+        let until = queue.next_is(&ids[0]).await?.received().lease().until();
+        Checked::Ok(until.map_or(Duration::ZERO, |until| {
+            until.saturating_duration_since(Instant::now())
+        }))
+    };
+
+    let (short, long) = (Duration::from_secs(1), context.ample_lease().lease);
+    let (of_short, of_long) = (time_left(short).await?, time_left(long).await?);
+    Ok(of_long.saturating_sub(of_short) < long.saturating_sub(short) / 2)
 }
