@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use self::timing::timed;
 use super::context::Context;
-use super::failure::{Checked, Failure, check, check_eq};
+use super::failure::{Checked, Failure, FailureKind, check, check_eq};
 use super::fault::{EntryFault, Fault, Operation, Rule};
 use super::fixture::SourceOptions;
 use super::profile::Capability;
@@ -73,6 +73,22 @@ pub(super) fn check_same(step: &str, expected: &[String], observed: &[String]) -
 impl Context<'_> {
     pub(super) fn has(&self, capability: Capability) -> bool {
         self.profile.has(capability)
+    }
+
+    /// Adds advice to a failure that a correct source causes if its profile lacks this capability.
+    /// `behavior` completes "if the source …".
+    pub(super) fn advise(
+        &self,
+        failure: Failure,
+        capability: Capability,
+        behavior: &str,
+    ) -> Failure {
+        if self.has(capability) || failure.kind() != FailureKind::Subject {
+            return failure;
+        }
+        failure.with_note(&format!(
+            "if the source {behavior}, declare Capability::{capability:?}"
+        ))
     }
 
     pub(super) fn has_exact_counts(&self) -> bool {
@@ -280,6 +296,9 @@ impl Context<'_> {
         let has_expired = lease.until().is_some_and(|until| until <= Instant::now());
         match error {
             SettleError::Lost(_) if has_expired => timed(Err(failure)),
+            SettleError::Refused(_) if settlement == Settlement::Retry => {
+                Err(self.advise(failure, Capability::Copies, "retries by publishing a copy"))
+            }
             _ => Err(failure),
         }
     }

@@ -135,7 +135,11 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
         match broken.await {
             Ok(broken) => {
                 let delivery = broken.next_is(&ids[0]).await?;
-                let word = context.settle_err(delivery, Settlement::Retry).await?;
+                let failed = context.settle_err(delivery, Settlement::Retry).await;
+                let word = failed.map_err(|failure| match has_sink {
+                    true => failure,
+                    false => context.advise(failure, Capability::OwnCopies, "needs no out_retry"),
+                })?;
                 check(has_sink || word == "refused", "retry", "a rejection", word)?;
                 broken.close().await?;
             }

@@ -151,7 +151,9 @@ pub(super) fn check_identity(context: &Context<'_>, first: &Received, again: &Re
     if context.has(Capability::Copies) {
         return Ok(());
     }
-    check_eq("the broker's id", &first.id(), &again.id())?;
+
+    let advise = |it| context.advise(it, Capability::Copies, "retries by publishing a copy");
+    check_eq("the broker's id", &first.id(), &again.id()).map_err(advise)?;
     let is_same = first.sent_at() == again.sent_at();
     check(
         is_same,
@@ -159,4 +161,5 @@ pub(super) fn check_identity(context: &Context<'_>, first: &Received, again: &Re
         "the same time",
         "a different time",
     )
+    .map_err(advise)
 }

@@ -273,7 +273,8 @@ async fn without_groups_all_share(context: &Context<'_>) -> Checked {
     queue.only_these_are_left(&ids).await?;
     "clerks".clone_into(&mut queue.options.group);
     let other = queue.reopened().await?;
-    other.nothing_comes(context.profile.margin()).await
+    let checked = other.nothing_comes(context.profile.margin()).await;
+    checked.map_err(|it| context.advise(it, Capability::Groups, "gives each group every message"))
 }
 
 async fn receive_destinations_do_not_mix(context: &Context<'_>) -> Checked {
@@ -311,7 +312,11 @@ async fn receive_prefetch_is_bounded(context: &Context<'_>) -> Checked {
             "messages in flight after a receive of 2",
             format!("from 2 to {most}"),
             in_flight.to_string(),
-        )?;
+        )
+        .map_err(|failure| match in_flight > most {
+            true => failure.with_note("if the source prefetches, declare Profile::prefetch"),
+            false => failure,
+        })?;
         context.sleep(context.profile.margin() / 3).await;
     }
     Ok(())

@@ -118,7 +118,11 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
         true => &ids[2..],
         false => &[],
     };
-    let letters = context.dead_letters(&dead, spent.len()).await?;
+    let letters = context.dead_letters(&dead, spent.len()).await;
+    let letters = letters.map_err(|failure| {
+        let behavior = "dead-letters a message that is dropped on its last attempt";
+        context.advise(failure, Capability::DropAtCapIsDead, behavior)
+    })?;
     let letters: Vec<String> = letters.iter().map(|letter| id_of(&letter.body)).collect();
     check_same("dead letters", spent, &letters)?;
     queue.expect_unsettled(0).await

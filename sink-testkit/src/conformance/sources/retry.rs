@@ -165,7 +165,10 @@ async fn retry_after_is_said_to_be_unsupported(context: &Context<'_>) -> Checked
     match context.settled(delivery, settlement).await? {
         // A source that publishes copies may implement the delay with a separate destination.
         Ok(()) if context.has(Capability::Copies) => {}
-        Ok(()) => return Err(Failure::new("retry_after", "a rejection", "Ok")),
+        Ok(()) => {
+            let failure = Failure::new("retry_after", "a rejection", "Ok");
+            return Err(context.advise(failure, Capability::Delay, "delays retries"));
+        }
         Err(error) => check_eq("a delay that is not supported", &"refused", &error.as_str())?,
     }
     queue.expect_unsettled(1).await?;
