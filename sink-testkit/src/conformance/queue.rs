@@ -1,7 +1,5 @@
 //! Helpers with which the source cases fill a queue, receive its messages and settle them.
 
-pub(super) mod timing;
-
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +13,6 @@ use dispatch_api::{DeliveryContext, ErrorClass};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use self::timing::timed;
 use super::context::Context;
 use super::failure::{Checked, Failure, FailureKind, check, check_eq};
 use super::fault::{EntryFault, Fault, Operation, Rule};
@@ -295,7 +292,7 @@ impl Context<'_> {
         let failure = Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string());
         let has_expired = lease.until().is_some_and(|until| until <= Instant::now());
         match error {
-            SettleError::Lost(_) if has_expired => timed(Err(failure)),
+            SettleError::Lost(_) => Err(failure.timing_if(has_expired)),
             SettleError::Refused(_) if settlement == Settlement::Retry => {
                 Err(self.advise(failure, Capability::Copies, "retries by publishing a copy"))
             }
@@ -605,7 +602,7 @@ impl<'c> Queue<'c> {
             )
         };
         check_time(after >= delay)?;
-        timed(check_time(after <= latest))?;
+        check_time(after <= latest).map_err(Failure::timing)?;
 
         self.context.settle_ok(delivery, Settlement::Ack).await?;
         self.expect_unsettled(0).await

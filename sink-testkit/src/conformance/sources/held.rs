@@ -3,8 +3,8 @@
 //! A broker may number its deliveries per connection, or its messages per queue. Those numbers start
 //! again after the fault, so the number of an old delivery then names another message.
 //!
-//! A broker may also end its leases in the fault. A source that notices lost leases must then report
-//! them.
+//! A broker may also end its leases in the fault. A source that notices lost leases must then
+//! report them.
 
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::Settlement;
@@ -41,8 +41,8 @@ const NAME: &str = "holding";
 /// The settlements of the held deliveries.
 const SETTLEMENTS: [Settlement; 2] = [Settlement::Ack, Settlement::Drop];
 
-/// One more delivery stays unsettled, to show whether the loss of its lease is reported. Waiting for
-/// that report on the others would keep their settlements from reaching the broker.
+/// One more delivery stays unsettled, to show whether the loss of its lease is reported. Waiting
+/// for that report on the others would keep their settlements from reaching the broker.
 const HELD: usize = SETTLEMENTS.len() + 1;
 
 /// As many messages are consumed before the held ones. These new messages therefore take the held

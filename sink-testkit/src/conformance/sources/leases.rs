@@ -9,7 +9,6 @@ use tokio::time::{Instant, timeout};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::profile::Clock;
-use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
@@ -56,26 +55,27 @@ pub(super) const CASES: &[Case] = &[
     .needs_faults(Operation::Extend, &[FaultKind::HoldRequest]),
     case!(
         lease_settings_are_bounded,
-        "a lease of zero or above the broker's maximum is rejected, if the source has such an option"
+        "a lease of zero or above the broker's maximum is rejected, if the lease is an option"
     )
     .optional()
     .needs(&[Capability::Lease]),
 ];
 
 fn check_leased(step: &str, lease: &Lease) -> Checked {
-    timed(check(
+    check(
         !lease.is_lost(),
         step,
         "a lease that is still held",
         "a lease that is reported as lost",
-    ))
+    )
+    .map_err(Failure::timing)
 }
 
 /// Checks that a lease is reported as lost within `limit`.
 pub(super) async fn is_lost(step: &str, lease: Lease, limit: Duration) -> Checked {
     let reported = timeout(limit, lease.lost()).await.is_ok();
     let expected = format!("it is reported as lost within {limit:?}");
-    timed(check(reported, step, expected, "no report of the loss"))
+    check(reported, step, expected, "no report of the loss").map_err(Failure::timing)
 }
 
 async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked {
@@ -95,7 +95,10 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     };
     let begun = Instant::now();
     while begun.elapsed() < time {
-        timed(other.nothing_comes(Duration::ZERO).await)?;
+        other
+            .nothing_comes(Duration::ZERO)
+            .await
+            .map_err(Failure::timing)?;
         for delivery in &deliveries {
             let lease = delivery.received().lease();
             check_leased("a delivery that is kept", lease)?;
@@ -106,12 +109,13 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
             let until = lease.until();
             let left = until.map(|until| until.saturating_duration_since(now));
             let most = lease_time + context.latency();
-            timed(check(
+            check(
                 left.is_some_and(|left| !left.is_zero() && left <= most),
                 "the end of a lease that is kept",
                 format!("in the future and within {most:?}"),
                 left.map_or_else(|| "none".to_owned(), |left| format!("in {left:?}")),
-            ))?;
+            )
+            .map_err(Failure::timing)?;
         }
     }
 
@@ -146,10 +150,11 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
             let (after, latest) = (begun.elapsed(), lease + context.latency());
             let expected = format!("within {latest:?}");
             let observed = format!("after {after:?}");
-            timed(check(after <= latest, "the redelivery", expected, observed))?;
+            check(after <= latest, "the redelivery", expected, observed)
+                .map_err(Failure::timing)?;
         }
         let step = "extensions after the end of a delivery";
-        timed(check_eq(step, &ended, &extensions()))?;
+        check_eq(step, &ended, &extensions()).map_err(Failure::timing)?;
     }
     Ok(())
 }
@@ -174,7 +179,10 @@ async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checke
     let delivery = queue.next_is(&ids[0]).await?;
     queue.inject(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
-    timed(other.nothing_comes(lease * 3 / 2).await)?;
+    other
+        .nothing_comes(lease * 3 / 2)
+        .await
+        .map_err(Failure::timing)?;
     check_leased("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     queue.expect_unsettled(0).await
@@ -193,14 +201,10 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     context.faults()?.clear();
 
     let others = ids_of(&came).iter().filter(|came| **came != id).count();
-    timed(check_eq(
-        "neighbours that another consumer got",
-        &0,
-        &others,
-    ))?;
+    check_eq("neighbours that another consumer got", &0, &others).map_err(Failure::timing)?;
     for (number, delivery) in deliveries.into_iter().enumerate() {
         let is_lost = delivery.received().lease().is_lost();
-        timed(check_eq("a lease is lost", &(number == bad), &is_lost))?;
+        check_eq("a lease is lost", &(number == bad), &is_lost).map_err(Failure::timing)?;
         if number != bad {
             context.settle_ok(delivery, Settlement::Ack).await?;
         }
@@ -214,7 +218,7 @@ async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> C
     queue.inject(Operation::Extend, Fault::HoldRequest(request.gate()))?;
     let limit = context.profile.lease;
     let arrived = context.within(limit, "wait for an extension", request.arrived());
-    timed(arrived.await)?;
+    arrived.await?;
 
     let delay = context.short_delay();
     let begun = Instant::now();

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{Queue, check_same, ids_of};
 use crate::conformance::scan::absent;
 use crate::conformance::{
@@ -90,11 +89,12 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     }
 
     let observed = format!("the fastest receive returned after {fastest:?}");
-    timed(Err(Failure::new(
+    Err(Failure::new(
         "a first message",
         "the receive returns as soon as a message arrives",
         observed,
-    )))
+    )
+    .timing())
 }
 
 async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> Checked {

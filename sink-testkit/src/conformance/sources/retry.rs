@@ -14,7 +14,6 @@ use super::settle::check_settlement_fails;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::queue::id_of;
-use crate::conformance::queue::timing::timed;
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, check, check_eq,
 };
@@ -71,12 +70,13 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         let (waited, lease) = (begun.elapsed(), queue.options.lease);
         // Without a lease, only the retry can have caused the redelivery.
         let is_prompt = waited <= lease / 2 || !context.has(Capability::Lease);
-        timed(check(
+        check(
             first.is_none() || is_reopened || is_prompt,
             "a retry",
             format!("it comes well within the lease of {lease:?}"),
             format!("a redelivery after {waited:?}"),
-        ))?;
+        )
+        .map_err(Failure::timing)?;
 
         let received = delivery.received();
         count = context.check_count(&*delivery, count + 1, is_reopened)?;
@@ -146,12 +146,8 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         let answered = begun.elapsed();
         let is_prompt = delay.is_zero() || answered < delay;
         let rule = "before the delay is over";
-        timed(check(
-            is_prompt,
-            "the result",
-            rule,
-            format!("after {answered:?}"),
-        ))?;
+        check(is_prompt, "the result", rule, format!("after {answered:?}"))
+            .map_err(Failure::timing)?;
 
         let queue = queue.reopened().await?;
         queue.returns_after(&id, begun, delay).await?;

@@ -11,8 +11,7 @@ use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::other_runtime::{BoxError, on_new_runtime};
 use crate::conformance::queue::Queue;
-use crate::conformance::queue::timing::timed;
-use crate::conformance::{Capability, Case, Checked};
+use crate::conformance::{Capability, Case, Checked, Failure};
 
 pub(super) const CASES: &[Case] = &[case!(
     a_subscription_works_on_any_runtime,
@@ -47,7 +46,10 @@ async fn a_subscription_works_on_any_runtime(context: &Context<'_>) -> Checked {
             true => queue.options.lease.max(context.profile.wait),
             false => context.profile.wait,
         };
-        timed(queue.nothing_comes(time + context.profile.margin()).await)?;
+        queue
+            .nothing_comes(time + context.profile.margin())
+            .await
+            .map_err(Failure::timing)?;
         context.settle_ok(in_use.unsettled, Settlement::Ack).await?;
 
         let ids = queue.put_hooks(1).await?;

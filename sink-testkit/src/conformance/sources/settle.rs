@@ -12,7 +12,6 @@ use super::helpers::outcome;
 use super::leases::is_lost;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Operation, StoredMessage, check, check_eq,
@@ -148,17 +147,11 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
 
 async fn ack_does_not_wait_for_a_receive(context: &Context<'_>) -> Checked {
     let unproved = |reason: &str| {
-        Err(Failure::unproved(format!(
-            "an ack during a receive ({reason})"
-        )))
-    };
-    let wait = LONG_WAIT.max(context.profile.wait);
-    let ack = |delivery| {
-        let step = format!("an ack while a receive waits for {wait:?}");
-        let acking = context.settle_ok(delivery, Settlement::Ack);
-        async move { timed(context.within(wait * 2 / 3, &step, acking).await)? }
+        let check = format!("an ack during a receive ({reason})");
+        Err(Failure::unproved(check))
     };
 
+    let wait = LONG_WAIT.max(context.profile.wait);
     let mut options = context.long_lease();
     options.wait = wait;
     let destination = context.destination().await?;
@@ -181,7 +174,9 @@ async fn ack_does_not_wait_for_a_receive(context: &Context<'_>) -> Checked {
     };
     let acking = async {
         sleep(wait / 10).await;
-        ack(delivery).await
+        let step = format!("an ack while a receive waits for {wait:?}");
+        let acking = context.settle_ok(delivery, Settlement::Ack);
+        context.within(wait * 2 / 3, &step, acking).await?
     };
     let failure = tokio::select! {
         failure = receiving => return Err(failure),
@@ -227,11 +222,8 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     if (context.profile).plays(Operation::Nack, FaultKind::Requests) {
         // On a slow machine, an extension may have been in flight.
         let after = requests();
-        let checked = check_eq("acks, nacks and extensions", &before, &after);
-        match before[..2] == after[..2] {
-            true => timed(checked)?,
-            false => checked?,
-        }
+        check_eq("acks, nacks and extensions", &before, &after)
+            .map_err(|failure| failure.timing_if(before[..2] == after[..2]))?;
     }
 
     let queue = queue.for_redelivery().await?;

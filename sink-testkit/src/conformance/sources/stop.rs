@@ -9,9 +9,10 @@ use tokio::time::{Instant, sleep};
 use super::helpers::{Seen, consume};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::timing::timed;
 use crate::conformance::queue::{check_same, id_of};
-use crate::conformance::{Capability, Case, Checked, Fault, FaultKind, Operation, check, check_eq};
+use crate::conformance::{
+    Capability, Case, Checked, Failure, Fault, FaultKind, Operation, check, check_eq,
+};
 
 pub(super) const CASES: &[Case] = &[
     case!(
@@ -84,12 +85,13 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
     check_same("received messages", &ids, &came.await?)?;
 
     let (after, lease) = (last_arrival.get(), queue.options.lease);
-    timed(check(
+    check(
         after < lease / 2 || !can_release,
         "redelivered messages",
         format!("well within its lease of {lease:?}"),
         format!("after {after:?}"),
-    ))
+    )
+    .map_err(Failure::timing)
 }
 
 async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked {
