@@ -9,6 +9,7 @@
 //! With `LAZY_POOL=1`, this test instead runs the suite against the correct pool that detects a
 //! closed connection only on use, and prints the suite's summary.
 
+mod basic;
 mod pool;
 mod streaming;
 #[path = "shared/size.rs"]
@@ -21,10 +22,11 @@ use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use sink_testkit::conformance::{
-    Adapter, Capability, Case, Checked, FailureKind, Profile, cases_of, run_case,
+    Adapter, Capability, Case, Checked, Failure, FailureKind, Profile, cases_of, run_case,
 };
-use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
+use sink_testkit::reference::{ReferenceAdapter, mutants};
 
+use self::basic::{BasicAdapter, Limitation};
 use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter, SILENT};
 use self::streaming::{ResponseEnd, STALLS, StreamingAdapter};
 use self::test_size::sized;
@@ -35,6 +37,16 @@ const SEED: u64 = 1;
 /// A case id, and whether the rule is the case's inverse. The inverse applies to a profile that
 /// does not declare the case's capability.
 type Rule = (&'static str, bool);
+
+const BODIES: &str = "receive_matches_what_was_sent";
+const OPEN_RECEIVE: &str = "ack_does_not_wait_for_a_receive";
+
+/// The source cases that must also detect their mutants with a [basic] fixture.
+const BASIC_CASES: [&str; 3] = [
+    BODIES,
+    OPEN_RECEIVE,
+    "settlement_after_a_restart_affects_no_other_message",
+];
 
 const LAZY_POOL: PoolAdapter = PoolAdapter {
     detection: Detection::OnUse,
@@ -81,9 +93,12 @@ fn run_mutants() -> ExitCode {
     }
     trials.extend(streaming_trials());
     unbroken.remove(&(STALLS, false));
+    trials.extend(basic_trials());
+    trials.extend(limitation_trials());
+    trials.extend(undeclared_trials());
     for (index, mutant) in mutants::all().enumerate() {
         let adapter = ReferenceAdapter::broken(mutant);
-        let (profile, case) = found(&adapter, mutant);
+        let (profile, case) = found(&adapter, mutant.mode, mutant.case);
         unbroken.remove(&(case.id, case.is_inverted(&profile)));
         let adapter: Arc<dyn Adapter> = Arc::new(adapter);
         let name = format!("{}: {}", mutant.case, mutant.fault);
@@ -161,17 +176,99 @@ fn streaming_trials() -> [Trial; 2] {
     ]
 }
 
-/// Returns the profile in which a mutant runs, and the case that must detect it.
-fn found(adapter: &ReferenceAdapter, mutant: &Mutant) -> (Profile, Case) {
+/// Returns the tests of the mutants that a basic fixture must suffice to detect.
+fn basic_trials() -> impl Iterator<Item = Trial> {
+    let mutants = mutants::all().filter(|mutant| BASIC_CASES.contains(&mutant.case));
+    mutants.map(|mutant| {
+        let name = format!("{}: {}, with a basic fixture", mutant.case, mutant.fault);
+        Trial::test(name, || {
+            let adapter = BasicAdapter(ReferenceAdapter::broken(mutant), None);
+            let result = run_in(adapter, mutant.mode, mutant.case, |_| {});
+            is_noticed(mutant.case, mutant.says, result)
+        })
+    })
+}
+
+/// Returns the tests in which a limitation of a broker or its fixture fails no correct source.
+fn limitation_trials() -> [Trial; 6] {
+    [
+        (BODIES, Limitation::RejectsBinary, None),
+        (BODIES, Limitation::PanicsOnBinary, None),
+        (BODIES, Limitation::ReplacesBinary, None),
+        (BODIES, Limitation::CountsHeader, None),
+        (OPEN_RECEIVE, Limitation::ShortWait, None),
+        (
+            "lease_settings_are_bounded",
+            Limitation::FixedLease,
+            Some(FailureKind::NotApplicable),
+        ),
+    ]
+    .map(|(case, limitation, expected)| {
+        Trial::test(format!("{case}: {limitation:?} passes"), move || {
+            let adapter = BasicAdapter(ReferenceAdapter::honest(), Some(limitation));
+            let result = run_in(adapter, "plain-single", case, |_| {});
+            match result.as_ref().err().map(Failure::kind) == expected {
+                true => Ok(()),
+                false => Err(format!("expected {expected:?}; observed {result:?}").into()),
+            }
+        })
+    })
+}
+
+/// Returns the tests in which a failure names the capability that a correct source does not declare.
+fn undeclared_trials() -> [Trial; 4] {
+    [
+        (
+            "plain-single",
+            "receive_groups_each_get_all",
+            Capability::Groups,
+        ),
+        (
+            "plain-single",
+            "retry_after_comes_when_its_delay_is_over",
+            Capability::Delay,
+        ),
+        (
+            "plain-single",
+            "redrive_takes_only_what_is_spent",
+            Capability::DropAtCapIsDead,
+        ),
+        (
+            "log",
+            "retry_brings_the_same_message_back",
+            Capability::Copies,
+        ),
+    ]
+    .map(|(mode, case, capability)| {
+        Trial::test(
+            format!("{case}: {capability:?} is not declared"),
+            move || {
+                let result = run_in(ReferenceAdapter::honest(), mode, case, |profile| {
+                    profile.capabilities.remove(&capability);
+                });
+                is_noticed(case, &format!("declare Capability::{capability:?}"), result)
+            },
+        )
+    })
+}
+
+/// Runs a case in one mode of an adapter, after changing that mode's profile.
+fn run_in(adapter: impl Adapter, mode: &str, id: &str, change: impl Fn(&mut Profile)) -> Checked {
+    let (mut profile, case) = found(&adapter, mode, id);
+    change(&mut profile);
+    let adapter: Arc<dyn Adapter> = Arc::new(adapter);
+    run_case(&adapter, &profile, &case, SEED)
+}
+
+/// Returns the case with this id, and the profile of this mode that has it.
+fn found(adapter: &impl Adapter, mode: &str, id: &str) -> (Profile, Case) {
     let in_mode = adapter.profiles().into_iter();
-    let mut in_mode = in_mode.filter(|profile| profile.mode == mutant.mode);
+    let mut in_mode = in_mode.filter(|profile| profile.mode == mode);
     let found = in_mode.find_map(|profile| {
-        let case = cases_of(&profile)
-            .into_iter()
-            .find(|case| case.id == mutant.case)?;
+        let case = cases_of(&profile).into_iter().find(|case| case.id == id)?;
         Some((profile, case))
     });
-    found.expect("a mutant is for a case of its mode")
+    found.expect("the mode has this case")
 }
 
 fn is_noticed(case: &str, says: &str, result: Checked) -> Result<(), Failed> {
