@@ -10,6 +10,7 @@
 //! closed connection only on use, and prints the suite's summary.
 
 mod basic;
+mod flaky;
 mod pool;
 mod streaming;
 #[path = "shared/size.rs"]
@@ -22,11 +23,12 @@ use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use sink_testkit::conformance::{
-    Adapter, Capability, Case, Checked, Failure, FailureKind, Profile, cases_of, run_case,
+    Adapter, Capability, Case, Checked, Clock, Failure, FailureKind, Profile, cases_of, run_case,
 };
 use sink_testkit::reference::{ReferenceAdapter, mutants};
 
 use self::basic::{BasicAdapter, Limitation};
+use self::flaky::FlakyAdapter;
 use self::pool::{Detection, LOGIN, Login, MUTANTS, PoolAdapter, SILENT};
 use self::streaming::{ResponseEnd, STALLS, StreamingAdapter};
 use self::test_size::sized;
@@ -83,7 +85,7 @@ fn run_mutants() -> ExitCode {
     let mut unbroken: BTreeSet<Rule> = rules.collect();
 
     let mut trials = match runs_all {
-        true => pool_trials(),
+        true => pool_trials().into_iter().chain(repeat_trials()).collect(),
         false => vec![Trial::ignorable_test("the other mutants", || {
             Ok(Completion::ignored_with("needs TEST_SIZE=full"))
         })],
@@ -215,7 +217,7 @@ fn limitation_trials() -> [Trial; 6] {
     })
 }
 
-/// Returns the tests in which a failure names the capability that a correct source does not declare.
+/// Returns the tests in which a failure names a capability that a correct source has not declared.
 fn undeclared_trials() -> [Trial; 4] {
     [
         (
@@ -249,6 +251,30 @@ fn undeclared_trials() -> [Trial; 4] {
                 is_noticed(case, &format!("declare Capability::{capability:?}"), result)
             },
         )
+    })
+}
+
+/// Returns the tests that only a failure of timing is repeated, and only on a real clock.
+fn repeat_trials() -> [Trial; 4] {
+    [
+        (OPEN_RECEIVE, Clock::Real, 1, true),
+        (OPEN_RECEIVE, Clock::Real, 3, false),
+        (OPEN_RECEIVE, Clock::Paused, 1, false),
+        (BODIES, Clock::Real, 1, false),
+    ]
+    .map(|(case, clock, broken_attempts, passes)| {
+        let name = format!("{case}: a defect in {broken_attempts} attempts, with Clock::{clock:?}");
+        Trial::test(name, move || {
+            let mutant = mutants::all().find(|mutant| mutant.case == case);
+            let mutant = mutant.expect("every rule has a mutant");
+            let adapter = FlakyAdapter::new(mutant, broken_attempts);
+
+            let result = run_in(adapter, mutant.mode, case, |profile| profile.clock = clock);
+            match passes {
+                true => Ok(result?),
+                false => is_noticed(case, mutant.says, result),
+            }
+        })
     })
 }
 
