@@ -14,11 +14,15 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
-use super::failure::{Checked, Failure, check, check_eq};
+use super::failure::{Checked, Failure, FailureKind, check, check_eq};
 use super::fault::{EntryFault, Fault, Operation, Rule};
 use super::fixture::SourceOptions;
 use super::profile::Capability;
 use super::stored::{Destination, StoredMessage};
+
+/// Half of [`Profile::patience`](super::Profile::patience) on a real clock, so that a message whose
+/// lease has to expire still arrives in time.
+const AMPLE_LEASE: Duration = Duration::from_secs(15);
 
 pub(super) type Deliveries = Vec<Box<dyn Delivery>>;
 
@@ -66,6 +70,22 @@ pub(super) fn check_same(step: &str, expected: &[String], observed: &[String]) -
 impl Context<'_> {
     pub(super) fn has(&self, capability: Capability) -> bool {
         self.profile.has(capability)
+    }
+
+    /// Adds advice to a failure that a correct source causes if its profile lacks this capability.
+    /// `behavior` completes "if the source …".
+    pub(super) fn advise(
+        &self,
+        failure: Failure,
+        capability: Capability,
+        behavior: &str,
+    ) -> Failure {
+        if self.has(capability) || failure.kind() != FailureKind::Subject {
+            return failure;
+        }
+        failure.with_note(&format!(
+            "if the source {behavior}, declare Capability::{capability:?}"
+        ))
     }
 
     pub(super) fn has_exact_counts(&self) -> bool {
@@ -116,7 +136,16 @@ impl Context<'_> {
 
     /// Returns options with a longer lease, so that leases do not expire on a busy machine.
     pub(super) fn long_lease(&self) -> SourceOptions {
-        let lease = self.profile.lease * 3;
+        self.lease_up_to(self.profile.lease * 3)
+    }
+
+    /// Returns options with a lease that outlasts the delays of an overloaded machine, for a case
+    /// that does not wait for a lease to end.
+    pub(super) fn ample_lease(&self) -> SourceOptions {
+        self.lease_up_to(AMPLE_LEASE.max(self.profile.lease * 3))
+    }
+
+    fn lease_up_to(&self, lease: Duration) -> SourceOptions {
         SourceOptions {
             lease: lease.min(self.profile.max_lease.unwrap_or(lease)),
             ..self.options()
@@ -255,10 +284,20 @@ impl Context<'_> {
         delivery: Box<dyn Delivery>,
         settlement: Settlement,
     ) -> Checked {
-        let settled = self.settled(delivery, settlement).await?;
-        settled.map_err(|error| {
-            Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string())
-        })
+        let lease = delivery.received().lease().clone();
+        let Err(error) = self.settled(delivery, settlement).await? else {
+            return Ok(());
+        };
+
+        let failure = Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string());
+        let has_expired = lease.until().is_some_and(|until| until <= Instant::now());
+        match error {
+            SettleError::Lost(_) => Err(failure.timing_if(has_expired)),
+            SettleError::Refused(_) if settlement == Settlement::Retry => {
+                Err(self.advise(failure, Capability::Copies, "retries by publishing a copy"))
+            }
+            _ => Err(failure),
+        }
     }
 
     /// Settles a delivery, checks that the settlement fails, and returns the name of the error.
@@ -396,7 +435,7 @@ impl<'c> Queue<'c> {
     /// Closes the subscription, and fails the case if that takes too long.
     pub(super) async fn close(&self) -> Checked {
         let profile = self.context.profile;
-        let limit = profile.wait + profile.timeout * 4 + profile.margin();
+        let limit = self.options.wait + profile.timeout * 4 + profile.margin();
         let closing = self.subscription.close();
         self.context.within(limit, "close", closing).await
     }
@@ -469,7 +508,7 @@ impl<'c> Queue<'c> {
     pub(super) async fn try_receive(&self, max: usize) -> Checked<Result<Deliveries, SourceError>> {
         let max = NonZeroUsize::new(max).expect("a case requests at least one message");
         let profile = self.context.profile;
-        let limit = profile.wait + profile.timeout * 2 + profile.margin();
+        let limit = self.options.wait + profile.timeout * 2 + profile.margin();
         let receiving = self.subscription.receive(max);
         self.context.within(limit, "receive", receiving).await
     }
@@ -500,6 +539,11 @@ impl<'c> Queue<'c> {
     /// Receives until `count` deliveries have arrived.
     pub(super) async fn take(&self, count: usize) -> Checked<Deliveries> {
         let mut taken = Vec::new();
+        self.take_into(&mut taken, count).await.map(|()| taken)
+    }
+
+    /// Like [`Queue::take`], but leaves the caller the deliveries that arrived before a failure.
+    pub(super) async fn take_into(&self, taken: &mut Deliveries, count: usize) -> Checked {
         let mut begun = Instant::now();
         while taken.len() < count {
             let more = self.receive(count - taken.len()).await?;
@@ -513,7 +557,7 @@ impl<'c> Queue<'c> {
                 sleep(Duration::from_millis(10)).await;
             }
         }
-        Ok(taken)
+        Ok(())
     }
 
     /// Receives the next delivery, and checks that it contains the hook with this id.
@@ -548,12 +592,18 @@ impl<'c> Queue<'c> {
         let latest = begun.elapsed() + delay + self.context.latency();
         let delivery = self.next_is(id).await?;
         let after = begun.elapsed();
-        check(
-            after >= delay && after <= latest,
-            "the redelivery time",
-            format!("between {delay:?} and {latest:?}"),
-            format!("after {after:?}"),
-        )?;
+        let check_time = |holds| {
+            let expected = format!("between {delay:?} and {latest:?}");
+            check(
+                holds,
+                "the redelivery time",
+                expected,
+                format!("after {after:?}"),
+            )
+        };
+        check_time(after >= delay)?;
+        check_time(after <= latest).map_err(Failure::timing)?;
+
         self.context.settle_ok(delivery, Settlement::Ack).await?;
         self.expect_unsettled(0).await
     }

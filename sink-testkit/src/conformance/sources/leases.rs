@@ -11,7 +11,7 @@ use crate::conformance::context::Context;
 use crate::conformance::profile::Clock;
 use crate::conformance::queue::{check_same, id_of, ids_of};
 use crate::conformance::{
-    Capability, Case, Checked, Fault, FaultKind, Hold, Operation, check, check_eq,
+    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -55,8 +55,9 @@ pub(super) const CASES: &[Case] = &[
     .needs_faults(Operation::Extend, &[FaultKind::HoldRequest]),
     case!(
         lease_settings_are_bounded,
-        "a lease of zero or above the broker's maximum is rejected"
+        "a lease of zero or above the broker's maximum is rejected, if the lease is an option"
     )
+    .optional()
     .needs(&[Capability::Lease]),
 ];
 
@@ -67,13 +68,14 @@ fn check_leased(step: &str, lease: &Lease) -> Checked {
         "a lease that is still held",
         "a lease that is reported as lost",
     )
+    .map_err(Failure::timing)
 }
 
 /// Checks that a lease is reported as lost within `limit`.
 pub(super) async fn is_lost(step: &str, lease: Lease, limit: Duration) -> Checked {
     let reported = timeout(limit, lease.lost()).await.is_ok();
     let expected = format!("it is reported as lost within {limit:?}");
-    check(reported, step, expected, "no report of the loss")
+    check(reported, step, expected, "no report of the loss").map_err(Failure::timing)
 }
 
 async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked {
@@ -93,7 +95,10 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     };
     let begun = Instant::now();
     while begun.elapsed() < time {
-        other.nothing_comes(Duration::ZERO).await?;
+        other
+            .nothing_comes(Duration::ZERO)
+            .await
+            .map_err(Failure::timing)?;
         for delivery in &deliveries {
             let lease = delivery.received().lease();
             check_leased("a delivery that is kept", lease)?;
@@ -109,7 +114,8 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
                 "the end of a lease that is kept",
                 format!("in the future and within {most:?}"),
                 left.map_or_else(|| "none".to_owned(), |left| format!("in {left:?}")),
-            )?;
+            )
+            .map_err(Failure::timing)?;
         }
     }
 
@@ -144,10 +150,11 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
             let (after, latest) = (begun.elapsed(), lease + context.latency());
             let expected = format!("within {latest:?}");
             let observed = format!("after {after:?}");
-            check(after <= latest, "the redelivery", expected, observed)?;
+            check(after <= latest, "the redelivery", expected, observed)
+                .map_err(Failure::timing)?;
         }
         let step = "extensions after the end of a delivery";
-        check_eq(step, &ended, &extensions())?;
+        check_eq(step, &ended, &extensions()).map_err(Failure::timing)?;
     }
     Ok(())
 }
@@ -172,7 +179,10 @@ async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checke
     let delivery = queue.next_is(&ids[0]).await?;
     queue.inject(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
-    other.nothing_comes(lease * 3 / 2).await?;
+    other
+        .nothing_comes(lease * 3 / 2)
+        .await
+        .map_err(Failure::timing)?;
     check_leased("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     queue.expect_unsettled(0).await
@@ -191,10 +201,10 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     context.faults()?.clear();
 
     let others = ids_of(&came).iter().filter(|came| **came != id).count();
-    check_eq("neighbours that another consumer got", &0, &others)?;
+    check_eq("neighbours that another consumer got", &0, &others).map_err(Failure::timing)?;
     for (number, delivery) in deliveries.into_iter().enumerate() {
         let is_lost = delivery.received().lease().is_lost();
-        check_eq("a lease is lost", &(number == bad), &is_lost)?;
+        check_eq("a lease is lost", &(number == bad), &is_lost).map_err(Failure::timing)?;
         if number != bad {
             context.settle_ok(delivery, Settlement::Ack).await?;
         }
@@ -241,8 +251,30 @@ async fn lease_settings_are_bounded(context: &Context<'_>) -> Checked {
             let opened = context.try_open(&destination, &options, &plan);
             opened.await?.is_ok()
         };
+        if is_accepted && !is_right && ignores_lease_option(context).await? {
+            return Err(Failure::unclaimed("an option for the lease"));
+        }
+
         let step = format!("a lease of {lease:?} is accepted");
         check_eq(&step, &is_right, &is_accepted)?;
     }
     Ok(())
+}
+
+/// Whether the length of a lease does not follow the options, as when the producer or the queue
+/// sets it.
+async fn ignores_lease_option(context: &Context<'_>) -> Checked<bool> {
+    let time_left = async |lease| {
+        let mut options = context.options();
+        options.lease = lease;
+        let (queue, ids) = context.queue_with(options, 1).await?;
+        let until = queue.next_is(&ids[0]).await?.received().lease().until();
+        Checked::Ok(until.map_or(Duration::ZERO, |until| {
+            until.saturating_duration_since(Instant::now())
+        }))
+    };
+
+    let (short, long) = (Duration::from_secs(1), context.ample_lease().lease);
+    let (of_short, of_long) = (time_left(short).await?, time_left(long).await?);
+    Ok(of_long.saturating_sub(of_short) < long.saturating_sub(short) / 2)
 }

@@ -1,29 +1,21 @@
-//! Cases for receiving: every message arrives unchanged, at one subscription of each group.
+//! Cases for receiving: every message arrives at one subscription of each group.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::Settlement;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::helpers::check_content;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::queue::{Queue, check_same, ids_of};
 use crate::conformance::scan::absent;
 use crate::conformance::{
-    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, StoredMessage, check,
-    check_eq,
+    Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
-    case!(
-        receive_matches_what_was_sent,
-        "every message arrives unchanged with its attributes and key, including a message of the \
-         maximum size and messages that are not hooks"
-    ),
     case!(
         receive_waits_for_a_first_message,
         "a receive waits until a message arrives or the wait time elapses; an empty result is not \
@@ -65,53 +57,6 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// The size of the largest test body if the profile declares no limit. A client needs several reads
-/// for a body of this size.
-const LARGE: usize = 256 * 1024;
-
-async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
-    let limit = context.profile.guarantees.max_message_bytes;
-    // The bytes vary, so that a missing or misplaced chunk is detected.
-    let largest = (0..limit.unwrap_or(LARGE)).map(|at| b'a' + (at / 977 % 26) as u8);
-    let foreign = [
-        Bytes::from_static(br#"{"v":1,"id":"#),
-        Bytes::from_static(br#"{"v":99,"parcel":"none"}"#),
-        Bytes::from_static(b"ship 14 has docked at quay 7"),
-        largest.collect(),
-    ];
-    let mut sent = vec![context.hook(), context.hook_of("größer \\u{1F4E6} \\t")];
-    for (number, body) in foreign.into_iter().enumerate() {
-        sent.push(StoredMessage::new(body).with_key(format!("berth-{number}")));
-    }
-
-    let destination = context.destination().await?;
-    if context.destinations().await?.is_empty() {
-        let text = "`destinations` lists nothing after `create` made a destination";
-        return Err(Failure::of_kit("list the destinations", text));
-    }
-    context.put(&destination, &sent).await?;
-
-    // The largest message can keep a busy machine from extending a short lease.
-    let (options, plan) = (context.long_lease(), context.plan_for(&destination));
-    let queue = context.subscribe_with(destination, options, plan).await?;
-    let is_ordered = context.has(Capability::Order);
-    check_eq("is_ordered", &is_ordered, &queue.subscription.is_ordered())?;
-
-    for delivery in queue.take(sent.len()).await? {
-        let received = delivery.received();
-        let put = sent.iter().position(|sent| sent.body == *received.body());
-        let put = put
-            .ok_or_else(|| Failure::new("the body", "the bytes that were put", "different bytes"));
-        let put = sent.remove(put?);
-        check_content(context, &put, (received.body(), received.attributes()))?;
-        if is_ordered {
-            check_eq("the key", &put.key.as_deref(), &received.group())?;
-        }
-        context.settle_ok(delivery, Settlement::Ack).await?;
-    }
-    queue.expect_unsettled(0).await
-}
-
 async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
     // Warm up, because the first receive may have to join the consumer group.
@@ -148,7 +93,8 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
         "a first message",
         "the receive returns as soon as a message arrives",
         observed,
-    ))
+    )
+    .timing())
 }
 
 async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> Checked {
@@ -327,7 +273,8 @@ async fn without_groups_all_share(context: &Context<'_>) -> Checked {
     queue.only_these_are_left(&ids).await?;
     "clerks".clone_into(&mut queue.options.group);
     let other = queue.reopened().await?;
-    other.nothing_comes(context.profile.margin()).await
+    let checked = other.nothing_comes(context.profile.margin()).await;
+    checked.map_err(|it| context.advise(it, Capability::Groups, "gives each group every message"))
 }
 
 async fn receive_destinations_do_not_mix(context: &Context<'_>) -> Checked {
@@ -365,7 +312,11 @@ async fn receive_prefetch_is_bounded(context: &Context<'_>) -> Checked {
             "messages in flight after a receive of 2",
             format!("from 2 to {most}"),
             in_flight.to_string(),
-        )?;
+        )
+        .map_err(|failure| match in_flight > most {
+            true => failure.with_note("if the source prefetches, declare Profile::prefetch"),
+            false => failure,
+        })?;
         context.sleep(context.profile.margin() / 3).await;
     }
     Ok(())

@@ -75,7 +75,8 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
             "a retry",
             format!("it comes well within the lease of {lease:?}"),
             format!("a redelivery after {waited:?}"),
-        )?;
+        )
+        .map_err(Failure::timing)?;
 
         let received = delivery.received();
         count = context.check_count(&*delivery, count + 1, is_reopened)?;
@@ -94,7 +95,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
 }
 
 async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
-    let (queue, ids) = context.queue_with(context.long_lease(), 60).await?;
+    let (queue, ids) = context.queue_with(context.ample_lease(), 60).await?;
     let retries = ids.iter().cloned().map(|id| (id, context.random(4)));
     let retries: BTreeMap<String, usize> = retries.collect();
 
@@ -145,7 +146,8 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         let answered = begun.elapsed();
         let is_prompt = delay.is_zero() || answered < delay;
         let rule = "before the delay is over";
-        check(is_prompt, "the result", rule, format!("after {answered:?}"))?;
+        check(is_prompt, "the result", rule, format!("after {answered:?}"))
+            .map_err(Failure::timing)?;
 
         let queue = queue.reopened().await?;
         queue.returns_after(&id, begun, delay).await?;
@@ -159,7 +161,10 @@ async fn retry_after_is_said_to_be_unsupported(context: &Context<'_>) -> Checked
     match context.settled(delivery, settlement).await? {
         // A source that publishes copies may implement the delay with a separate destination.
         Ok(()) if context.has(Capability::Copies) => {}
-        Ok(()) => return Err(Failure::new("retry_after", "a rejection", "Ok")),
+        Ok(()) => {
+            let failure = Failure::new("retry_after", "a rejection", "Ok");
+            return Err(context.advise(failure, Capability::Delay, "delays retries"));
+        }
         Err(error) => check_eq("a delay that is not supported", &"refused", &error.as_str())?,
     }
     queue.expect_unsettled(1).await?;
