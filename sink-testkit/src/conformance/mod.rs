@@ -38,6 +38,7 @@
 //! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, faults and capabilities, as the next section describes. |
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
 //! | `a fault that was not seen to hit (Fixture::…)` | Check that the method has its effect. The suite sees a restart or a closed connection only if the plugin returns an error, or reconnects through `Fixture::proxy`. |
+//! | `a message with every byte value (Fixture::put rejects it)` | Do nothing if the broker stores only text. Otherwise make `put` and `stored` preserve every byte. |
 //! | `recovery within 500ms` | Even a new sink needed longer to connect and deliver. Raise `Profile::fault_timeout`. |
 //! | `NOT tested for lost messages` | The fixture has none of the methods that expose lost messages. Implement those that the next line names. They are short, and find the most serious bugs. |
 //! | `Not tested for message loss` | The suite looked for lost messages, except in the listed situations. Implement the methods that the next line names, or make them take effect. |
@@ -75,6 +76,7 @@
 //! | Idle connections that the server closes | `IdleClose` | `close_idle` or `proxy` |
 //! | The broker's own rejections | | `set_writable` |
 //! | A source's connection that is cut while it holds deliveries | `SourceProxy` or `IdleClose` | `proxy` or `close_idle` |
+//! | Leases that end in a restart or a cut connection | `NoticesLoss`, `Extension` | `restart`, `proxy` or `close_idle` |
 //! | A failover | | `fail_over` |
 //! | Use on several runtimes | `AnyRuntime` | |
 //! | Cancelled receives, which `consume::Poller` handles | `CancelSafe` | |

@@ -29,6 +29,7 @@ use crate::contract::sink::Sink;
 /// - The source extends the lease of each delivery from the receive until a settlement begins or
 ///   the delivery is dropped. If the lease expires anyway, the delivery's [`Lease`](crate::consume::Lease)
 ///   reports it.
+/// - A settlement does not wait for an open receive to end.
 /// - A message that does not match its accompanying digest is not delivered.
 /// - The source fails to open if it cannot carry out the plan.
 ///
