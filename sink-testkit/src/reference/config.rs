@@ -50,8 +50,9 @@ struct Options {
     /// `max_message_bytes`.
     #[schemars(range(min = 1, max = 16_384))]
     inline_max_bytes: Option<u64>,
-    /// The maximum size of a message in bytes. 1 to 16384, default 16384.
-    #[schemars(range(min = 1, max = 16_384))]
+    /// The maximum size of a message in bytes. 1024 to 65536, default 16384, which is the broker's
+    /// limit.
+    #[schemars(range(min = 1_024, max = 65_536))]
     max_message_bytes: Option<u64>,
     /// The timeout of one delivery, in milliseconds. 1 to 300000, default 5000.
     #[schemars(range(min = 1, max = 300_000))]

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
 use super::helpers::check_refused;
+use super::options::allowed_limit;
 use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
@@ -294,18 +295,22 @@ pub(super) fn padded(
     envelope: Envelope,
     bytes: usize,
 ) -> Envelope {
-    let fill = |bytes| [HeaderField::new("X-Fill", "x".repeat(bytes))];
-    let bare = counted(context, sink, &envelope.clone().with_headers(fill(0)));
-    envelope.with_headers(fill(bytes.saturating_sub(bare)))
+    let headers = envelope.headers().to_vec();
+    let filled = |bytes| {
+        let fill = HeaderField::new("X-Fill", "x".repeat(bytes));
+        headers.iter().cloned().chain([fill])
+    };
+    let bare = counted(context, sink, &envelope.clone().with_headers(filled(0)));
+    envelope.with_headers(filled(bytes.saturating_sub(bare)))
 }
 
 async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) -> Checked {
-    const LIMIT: usize = 3_000;
+    let limit = allowed_limit(context, 3_000);
     let sink = context.producer().await?;
     // `inline_max_bytes` is left unset: its default must be low enough that a body over the message
     // limit is sent by reference.
-    let small = sink.with_option("max_message_bytes", LIMIT)?;
-    let claimed_body = context.envelope_of(vec![b'x'; LIMIT + 1]);
+    let small = sink.with_option("max_message_bytes", limit)?;
+    let claimed_body = context.envelope_of(vec![b'x'; limit + 1]);
     let ctx = claimed(context, CLAIM);
     let answer = small.deliver_in(&claimed_body, &ctx).await;
     succeeded("a claimed body larger than any message", answer)?;
@@ -313,7 +318,7 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
     small
         .in_each_context(async |sink| {
             let [exact, over] =
-                [LIMIT, LIMIT + 1].map(|bytes| padded(context, sink, sink.envelope(), bytes));
+                [limit, limit + 1].map(|bytes| padded(context, sink, sink.envelope(), bytes));
             succeeded("exactly the limit", sink.deliver(&exact).await)?;
             let step = "one byte over the limit";
             check_refused(step, &failed(step, sink.deliver(&over).await)?)
@@ -334,8 +339,10 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         ("characters of several bytes", &|| with("\u{20ac}")),
     ];
 
+    // Each message must be larger than the lowest limit that the sink accepts.
+    let min_size = allowed_limit(context, 0) + 1;
     for (label, make) in make {
-        let (taken, refused) = (make(), make());
+        let [taken, refused] = [make(), make()].map(|it| padded(context, &sink, it, min_size));
         let size = counted(context, &sink, &taken);
         let roomy = sink.with_option("max_message_bytes", size)?;
         let step = format!("deliver exactly the limit, {label}");
@@ -355,8 +362,8 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         )?;
     }
 
-    if let Some(limit) = sink.sink.guarantees().max_message_bytes {
-        let largest = of_size(context, &sink, limit);
+    if let Some(promised) = sink.sink.guarantees().max_message_bytes {
+        let largest = of_size(context, &sink, promised);
         succeeded("the largest promised message", sink.deliver(&largest).await)?;
     }
     sink.all_once().await

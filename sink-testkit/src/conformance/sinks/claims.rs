@@ -9,6 +9,7 @@ use dispatch_api::{DeliveryContext, ErrorClass, Outcome};
 use super::arrives::padded;
 use super::envelopes::claimed;
 use super::helpers::{all_succeeded, check_error, find, ids};
+use super::options::allowed_limit;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, INLINE_MAX, Store};
@@ -89,21 +90,21 @@ async fn a_large_body_goes_to_the_claim_check_once(context: &Context<'_>) -> Che
 }
 
 async fn a_message_over_the_limit_becomes_a_claim(context: &Context<'_>) -> Checked {
-    const LIMIT: usize = 3_000;
     const FEATURE: &str = "claims for bodies within inline_max_bytes";
     const BODY: usize = 300;
 
+    let limit = allowed_limit(context, 3_000);
     let services = context.fixture.services();
     let services = services.with_claim_check(Arc::new(Store::new(LATENCY)));
     context.shared_services.get_or_init(|| services);
     let sink = context.producer().await?;
-    let sink = sink.with_option("max_message_bytes", LIMIT)?;
+    let sink = sink.with_option("max_message_bytes", limit)?;
     let inline_max = sink.sink.inline_max_bytes();
     if context.profile.carries_own_bodies || inline_max.is_none_or(|max| max.get() < BODY) {
         return Err(Failure::unclaimed(FEATURE));
     }
 
-    let hooks = [LIMIT + 1, LIMIT, LIMIT + 1, 0]
+    let hooks = [limit + 1, limit, limit + 1, 0]
         .map(|size| padded(context, &sink, context.envelope_of(vec![b'x'; BODY]), size));
     let [direct, batched @ ..] = &hooks;
     let result = sink.deliver_in(direct, &DeliveryContext::direct()).await;

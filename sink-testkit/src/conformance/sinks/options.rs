@@ -1,6 +1,8 @@
-//! Reads a plugin's options from its JSON schema, for the cases about configuration.
+//! Reads a plugin's options from its JSON schema.
 
 use serde_json::{Map, Value};
+
+use crate::conformance::context::Context;
 
 /// One option in the schema.
 pub(super) struct SchemaOption {
@@ -59,6 +61,18 @@ fn set(options: &mut Value, keys: &[String], value: Value) {
         *options = Value::Object(Map::new());
     }
     set(&mut options[first], rest, value);
+}
+
+/// Returns the value nearest to `bytes` that the plugin's schema allows for `max_message_bytes`.
+pub(super) fn allowed_limit(context: &Context<'_>, bytes: usize) -> usize {
+    let options = schema_options(&(context.plugin().schema)());
+    let option = options.iter().find(|it| it.path() == "max_message_bytes");
+    let Some(ValueType::Integer { least, most }) = option.map(|it| it.value_type) else {
+        return bytes;
+    };
+
+    let nearest = (bytes as u64).min(most.unwrap_or(u64::MAX)).max(least);
+    usize::try_from(nearest).unwrap_or(bytes)
 }
 
 /// Returns every option in a schema, including tables and the options nested in them.

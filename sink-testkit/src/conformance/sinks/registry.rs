@@ -10,6 +10,7 @@ use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
+use super::options::allowed_limit;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::succeeded;
@@ -155,9 +156,10 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     let mut options = producer.options();
     options["inline_max_bytes"] = 333.into();
     if profile.has(Capability::MessageLimit) {
-        options["max_message_bytes"] = 5_000.into();
+        let limit = allowed_limit(context, 5_000);
+        options["max_message_bytes"] = limit.into();
         let reported = context.built(&options)?.sink.guarantees().max_message_bytes;
-        check_eq("max_message_bytes", &Some(5_000), &reported)?;
+        check_eq("max_message_bytes", &Some(limit), &reported)?;
     }
     let reported = context.built(&options)?.sink.inline_max_bytes();
     check_eq("inline_max_bytes", &Some(333), &reported.map(usize::from))

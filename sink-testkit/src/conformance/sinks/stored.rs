@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::helpers::{check_refused, few, unrelated};
 use super::histories::{self, Limits, Step};
+use super::options::allowed_limit;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::other_runtime::on_new_runtime;
@@ -42,7 +43,8 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Durable]),
     case!(
         a_message_too_large_is_refused_alone,
-        "an oversized message fails permanently, is not stored, and affects no other message"
+        "an oversized message fails permanently, is not stored, and affects no other message, \
+         also if max_message_bytes is above the broker's limit"
     )
     .needs(&[Capability::MessageLimit]),
     case!(
@@ -150,13 +152,13 @@ async fn fill_and_read(context: &Context<'_>, sink: &Producer<'_>) -> Checked<Ve
 }
 
 async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked {
-    const LIMIT: usize = 4_096;
+    let limit = allowed_limit(context, 4_096);
     let roomy = context.producer().await?;
-    let tight = roomy.with_option("max_message_bytes", LIMIT)?;
+    let tight = roomy.with_option("max_message_bytes", limit)?;
     tight
         .in_each_context(async |tight| {
             let mut envelopes = few(context);
-            envelopes[1] = tight.envelope_over(LIMIT);
+            envelopes[1] = tight.envelope_over(limit);
             let answers = tight.deliver_together(&envelopes).await?;
             for (index, answer) in answers.into_iter().enumerate() {
                 let step = format!("caller {index} of a few with a message too large");
@@ -170,8 +172,35 @@ async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked 
         .await?;
 
     // The size limit of one sink must not affect another.
-    roomy.deliver_ok(&roomy.envelope_over(LIMIT)).await?;
+    roomy.deliver_ok(&roomy.envelope_over(limit)).await?;
+
+    exceed_the_brokers_limit(context, &roomy).await?;
     roomy.all_once().await
+}
+
+/// Raises `max_message_bytes` above the profile's limit, so that only the broker can reject a larger
+/// message. The broker may also store it.
+async fn exceed_the_brokers_limit(context: &Context<'_>, sink: &Producer<'_>) -> Checked {
+    const STEP: &str = "a message over the profile's limit, with max_message_bytes raised";
+    let limit = context.profile.guarantees.max_message_bytes.unwrap_or(0);
+    let raised = allowed_limit(context, limit.saturating_mul(2));
+    // A sink that is not durable does not wait for the broker's rejection.
+    if raised <= limit || !context.profile.has(Capability::Durable) {
+        return Ok(());
+    }
+    // A sink that knows the broker's limit may reject a higher one.
+    let Ok(sink) = sink.with_option("max_message_bytes", raised) else {
+        return Ok(());
+    };
+
+    // The margin covers a broker whose limit is slightly above the sink's default.
+    let large = sink.envelope_over(limit + limit / 8);
+    if let Err(error) = context.ended(STEP, sink.deliver(&large)).await? {
+        check_refused(STEP, &error)?;
+    }
+
+    // The broker may have closed the connection.
+    sink.connect().await
 }
 
 async fn a_message_goes_to_its_own_destination(context: &Context<'_>) -> Checked {

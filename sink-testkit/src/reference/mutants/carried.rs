@@ -332,6 +332,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Class("MessageTooLarge", ErrorClass::Transient),
     ),
     Mutant::new(
+        "classifies the broker's size rejection as transient, but not its own",
+        "a_message_too_large_is_refused_alone",
+        "with max_message_bytes raised: expected \"permanent\"; observed \"transient\"",
+        Seam::Reply(|_, replied| match replied {
+            Err(refusal) if refusal.code == "MessageTooLarge" => {
+                "Internal".clone_into(&mut refusal.code);
+            }
+            _ => {}
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
         "sends more attributes than it declares",
         "every_envelope_arrives_as_it_is",
         "max_attributes: expected at most 9",
