@@ -24,6 +24,8 @@ pub struct Failure {
     observed: String,
     /// Whether a busy machine can cause this failure in a correct plugin.
     is_timing: bool,
+    /// The id of a message that is missing from its destination, or does not belong there.
+    envelope_id: Option<Box<str>>,
 }
 
 /// The origin of a failure.
@@ -52,6 +54,7 @@ impl Failure {
             expected: expected.into(),
             observed: observed.into(),
             is_timing: false,
+            envelope_id: None,
         }
     }
 
@@ -141,6 +144,23 @@ impl Failure {
             self.observed = format!("{}\n{note}", self.observed);
         }
         self
+    }
+
+    /// Names the declaration that makes the observed behavior correct, if the profile lacks it.
+    pub(super) fn unless_declared(self, declaration: &str) -> Self {
+        self.with_note(&format!(
+            "if the plugin is meant to do this, declare {declaration} in its profile"
+        ))
+    }
+
+    /// Records the message that is missing or unexpected, so that a case can trace it.
+    pub(super) fn about(mut self, envelope_id: &str) -> Self {
+        self.envelope_id = Some(envelope_id.into());
+        self
+    }
+
+    pub(super) fn envelope_id(&self) -> Option<&str> {
+        self.envelope_id.as_deref()
     }
 
     /// Adds the error that the sink returned.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dispatch_api::{Outcome, Receipt, SinkError};
 
-use super::failure::{Checked, Failure, check};
+use super::failure::{Checked, Failure};
 use super::stored::StoredMessage;
 
 /// The record of every delivery in a case.
@@ -89,6 +89,11 @@ impl History {
         }
     }
 
+    /// Whether a delivery of this envelope has started.
+    pub(super) fn knows(&self, envelope_id: &str) -> bool {
+        self.deliveries.contains_key(envelope_id)
+    }
+
     fn fate(&mut self, envelope_id: &str) -> &mut Fate {
         self.deliveries.entry(envelope_id.to_owned()).or_default()
     }
@@ -98,20 +103,18 @@ impl History {
     pub(super) fn judge(&self, observed: &[StoredMessage], duplicates: Duplicates) -> Checked {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for message in observed {
-            let message = message.message().map_err(|error| {
-                Failure::new("stored messages", "only messages of the wire format", error)
-            })?;
-            *counts.entry(message.id.into_owned()).or_default() += 1;
+            *counts
+                .entry(message.decoded()?.id.into_owned())
+                .or_default() += 1;
         }
 
         let none = |step: &str, expected: &str, found: BTreeSet<&str>| {
             let shown: Vec<&str> = found.iter().copied().take(3).collect();
-            check(
-                found.is_empty(),
-                step,
-                expected,
-                format!("{}, such as {}", found.len(), shown.join(", ")),
-            )
+            let observed = format!("{}, such as {}", found.len(), shown.join(", "));
+            match shown.first() {
+                Some(id) => Err(Failure::new(step, expected, observed).about(id)),
+                None => Ok(()),
+            }
         };
 
         none(

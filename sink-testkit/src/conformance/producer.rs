@@ -2,6 +2,7 @@
 //! messages.
 
 pub(super) mod contexts;
+pub(super) mod misrouting;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -477,7 +478,16 @@ impl<'c> Producer<'c> {
     /// Waits for late messages, and then checks the stored messages against the case's history.
     pub(super) async fn judge(&self, duplicates: Duplicates) -> Checked {
         let observed = self.quiet().await?;
-        self.context.history.borrow().judge(&observed, duplicates)
+        let verdict = self.context.history.borrow().judge(&observed, duplicates);
+        self.traced(verdict).await
+    }
+
+    /// Reports a missing message as misrouted if another destination has it.
+    pub(super) async fn traced<T>(&self, result: Checked<T>) -> Checked<T> {
+        let context = self.context;
+        context
+            .traced(result, context.fixture, &self.destination)
+            .await
     }
 
     /// Like [`Producer::all_once`], but allows the duplicates that the retries of

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use dispatch_api::message::{EnvelopeId, Message};
 use dispatch_api::{DeliveryContext, Envelope};
 
+use super::failure::{Checked, Failure};
+
 /// A fixture's destination, such as a queue, a subject or a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Destination {
@@ -91,6 +93,18 @@ impl StoredMessage {
     /// Decodes the body as a message in the wire format.
     pub fn message(&self) -> Result<Message<'_>, String> {
         Message::decode(&self.body).map_err(|error| error.to_string())
+    }
+
+    /// Like [`StoredMessage::message`], but a corrupt body fails the case.
+    pub(super) fn decoded(&self) -> Checked<Message<'_>> {
+        self.message().map_err(|error| {
+            let observed = format!("a body of {} bytes: {error}", self.body.len());
+            Failure::new(
+                "stored messages",
+                "only messages of the wire format",
+                observed,
+            )
+        })
     }
 
     /// Returns the id of the envelope in the message, or an empty string if the body cannot be

@@ -4,11 +4,11 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use dispatch_api::message::{Content, HeaderField, Message, Redelivery};
-use dispatch_api::{Envelope, Receipt};
+use dispatch_api::{Envelope, ErrorClass, Receipt};
 use futures_util::future::join_all;
 
 use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
-use super::helpers::check_refused;
+use super::helpers::{RECEIPTS, check_bytes, check_refused};
 use super::options::allowed_limit;
 use super::sequel::Bystander;
 use crate::conformance::case::case;
@@ -74,12 +74,17 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     for (delivery, answer) in deliveries.iter().zip(answers) {
         let step = format!("deliver {}", delivery.label);
         if delivery.fits == Fits::Yes || (delivery.fits == Fits::Perhaps && answer.is_ok()) {
-            taken.push((delivery, succeeded(&step, answer)?));
+            let is_rejected = matches!(&answer, Err(it) if it.class() == ErrorClass::Permanent);
+            let receipt = succeeded(&step, answer).map_err(|failure| match delivery.excuse {
+                Some(declaration) if is_rejected => failure.unless_declared(declaration),
+                _ => failure,
+            })?;
+            taken.push((delivery, receipt));
         } else {
             check_refused(&step, &failed(&step, answer)?)?;
         }
     }
-    all_stored(context, &sink, &taken).await
+    sink.traced(all_stored(context, &sink, &taken).await).await
 }
 
 /// Checks that every accepted delivery is stored correctly, and that nothing else is stored.
@@ -92,7 +97,7 @@ async fn all_stored(
     let _ = sink.wait_for(taken.len()).await;
     let stored = sink.stored().await?;
     // Decode each message only once, because decoding dominates the cost of the search.
-    let decoded = Vec::from_iter(stored.iter().map(StoredMessage::message));
+    let decoded = Vec::from_iter(stored.iter().map(StoredMessage::decoded));
 
     for (delivery, receipt) in taken {
         let message = if context.profile.carries_own_bodies {
@@ -122,14 +127,12 @@ async fn all_stored(
 fn find<'s>(
     delivery: &Delivery,
     stored: &'s [StoredMessage],
-    decoded: &[Result<Message<'_>, String>],
+    decoded: &[Checked<Message<'_>>],
 ) -> Checked<&'s StoredMessage> {
     let id = delivery.envelope.id().to_string();
     let copy = delivery.ctx.redelivery().map(Redelivery::to_attribute);
     for (candidate, message) in stored.iter().zip(decoded) {
-        let message = message.as_ref().map_err(|error| {
-            Failure::new("stored messages", "only messages of the wire format", error)
-        })?;
+        let message = message.as_ref().map_err(Failure::clone)?;
         if message.id == id
             && message.replay_id.as_deref() == delivery.ctx.replay_id()
             && candidate.attribute(Redelivery::ATTRIBUTE) == copy.as_deref()
@@ -138,16 +141,28 @@ fn find<'s>(
         }
     }
     let expected = "a stored message with the delivery's id, replay id and redelivery attribute";
-    Err(Failure::new(&delivery.label, expected, "no such message"))
+    Err(Failure::new(&delivery.label, expected, "no such message").about(&id))
 }
 
 /// Finds the stored message of a delivery by its body, for a profile with `carries_own_bodies`.
 fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'s StoredMessage> {
     let envelope = &delivery.envelope;
     let should = StoredMessage::of_hook(envelope.id(), envelope.body().clone());
-    let found = stored.iter().find(|message| message.body == should.body);
+    if let Some(found) = stored.iter().find(|message| message.body == should.body) {
+        return Ok(found);
+    }
+
+    let id = envelope.id().to_string();
+    let mut messages = stored.iter().flat_map(StoredMessage::message);
+    if let Some(Content::Inline(body)) = messages.find(|it| it.id == id).map(|it| it.content) {
+        check_bytes(
+            &format!("the body of {}", delivery.label),
+            envelope.body(),
+            &body,
+        )?;
+    }
     let expected = "a stored message with the envelope's id and whole body";
-    found.ok_or_else(|| Failure::new(&delivery.label, expected, "no such message"))
+    Err(Failure::new(&delivery.label, expected, "no such message").about(&id))
 }
 
 /// Compares a stored message with the expected one. The decoded fields are compared before the
@@ -161,9 +176,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
     } = delivery;
     let inline_max = NonZeroUsize::new(INLINE_MAX).expect("INLINE_MAX is not zero");
     let should = Message::for_delivery(envelope, ctx, inline_max);
-    let is = stored
-        .message()
-        .map_err(|error| Failure::new(label, "a message", error))?;
+    let is = stored.decoded()?;
 
     let step = format!("the body of {label}");
     match (&should.content, &is.content) {
@@ -188,7 +201,20 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         check(is_equal, &step, "it arrives unchanged", "another value")?;
     }
 
-    let mut should = expected(context, &should);
+    let step = format!("the message of {label}");
+    check_bytes(&step, should.encode().as_bytes(), &stored.body)?;
+    check_metadata(context, delivery, &should, stored)
+}
+
+/// Compares the attributes and the key of a stored message with those of the expected one.
+pub(super) fn check_metadata(
+    context: &Context<'_>,
+    delivery: &Delivery,
+    should: &Message<'_>,
+    stored: &StoredMessage,
+) -> Checked {
+    let (label, envelope) = (&delivery.label, &delivery.envelope);
+    let mut should = expected(context, should);
     let refuses_controls = context.profile.has(Capability::RefusesControlCharacters);
     if refuses_controls || context.profile.has(Capability::OmitsInvalidEventId) {
         should.attributes.retain(|(name, value)| {
@@ -200,20 +226,23 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         });
     }
 
-    let step = format!("the message of {label}");
-    check_bytes(&step, &should.body, &stored.body)?;
     check_attributes(label, &should.attributes, &stored.attributes)?;
     let key = match context.profile.has(Capability::Key) {
         true => (context.profile.key).key(envelope.tenant_id(), envelope.source_id()),
         false => None,
     };
-    check_eq(&format!("the key of {label}"), &key, &stored.key)
+    check_eq(&format!("the key of {label}"), &key, &stored.key).map_err(|failure| {
+        match context.profile.has(Capability::Key) {
+            true => failure,
+            false => failure.unless_declared("Capability::Key"),
+        }
+    })
 }
 
 /// Returns the body and attributes that a destination must store for this message.
 fn expected(context: &Context<'_>, message: &Message<'_>) -> StoredMessage {
     let carries_empty = context.profile.carries_empty_attributes;
-    let mut stored = StoredMessage::new(message.encode());
+    let mut stored = StoredMessage::new(message.payload());
     stored.attributes = message
         .attributes()
         .into_iter()
@@ -230,15 +259,6 @@ fn form(content: &Content) -> &'static str {
     }
 }
 
-/// Compares two byte strings. A failure reports the offset of the first difference, but no content.
-fn check_bytes(step: &str, should: &[u8], is: &[u8]) -> Checked {
-    let differs = should.iter().zip(is).position(|(a, b)| a != b);
-    let place = differs.unwrap_or_else(|| should.len().min(is.len()));
-    let expected = format!("{} bytes, unchanged", should.len());
-    let observed = format!("{} bytes, of which byte {place} differs", is.len());
-    check(should == is, step, expected, observed)
-}
-
 /// Checks that the stored attributes are exactly those of the wire format, each present once.
 fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Bytes)]) -> Checked {
     let names = |pairs: &[(String, Bytes)]| {
@@ -247,7 +267,21 @@ fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Byte
         names
     };
     let step = format!("the names of the metadata of {label}");
-    check_eq(&step, &names(should), &names(is))?;
+    check_eq(&step, &names(should), &names(is)).map_err(|failure| {
+        let mut omitted = should.iter().filter(|(name, _)| !names(is).contains(name));
+        match omitted.next() {
+            Some((_, value)) if value.is_empty() => {
+                failure.unless_declared("carries_empty_attributes = false")
+            }
+            Some((name, value))
+                if Message::may_omit(name) && value.iter().any(u8::is_ascii_control) =>
+            {
+                failure.unless_declared("Capability::OmitsInvalidEventId")
+            }
+            _ => failure,
+        }
+    })?;
+
     for (name, value) in should {
         let stored = is.iter().find(|(known, _)| known == name);
         let stored = stored.map_or(&b""[..], |(_, value)| value);
@@ -266,7 +300,8 @@ fn check_receipt(
 ) -> Checked {
     let step = format!("the receipt of {label}");
     if !context.profile.has(Capability::Receipt) {
-        return check_eq(&step, &Receipt::new(), receipt);
+        let verdict = check_eq(&step, &Receipt::new(), receipt);
+        return verdict.map_err(|failure| failure.unless_declared(RECEIPTS));
     }
     let names_it = receipt.provider_id.is_some() || receipt.sequence.is_some();
     check(names_it, &step, "a provider id or a sequence", "neither")?;

@@ -82,9 +82,13 @@ async fn deliveries_share_requests_as_declared(context: &Context<'_>) -> Checked
         true => vec![count],
         false => vec![1; count],
     };
-    // On a busy machine, the linger time can end before a batch is complete.
-    check_eq("messages of each request", &expected, &sizes)
-        .map_err(|failure| failure.timing_if(sizes.len() > expected.len()))?;
+    check_eq("messages of each request", &expected, &sizes).map_err(|failure| {
+        match context.profile.has(Capability::Batching) {
+            // On a busy machine, the linger time can end before a batch is complete.
+            true => failure.timing(),
+            false => failure.unless_declared("Profile::batching"),
+        }
+    })?;
     for request in requests {
         let distinct: BTreeSet<&String> = request.entry_ids.iter().collect();
         let step = "distinct ids of entries";

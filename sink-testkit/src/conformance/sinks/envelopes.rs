@@ -17,6 +17,8 @@ pub(super) struct Delivery {
     pub(super) envelope: Envelope,
     pub(super) ctx: DeliveryContext,
     pub(super) fits: Fits,
+    /// The declaration with which a sink may reject this delivery, if there is one.
+    pub(super) excuse: Option<&'static str>,
 }
 
 /// Whether the destination can store a delivery.
@@ -29,6 +31,10 @@ pub(super) enum Fits {
     /// The delivery may arrive unchanged or be rejected permanently.
     Perhaps,
 }
+
+const CONTROLS: Option<&str> = Some("Capability::RefusesControlCharacters");
+const BOUNDED_KEY: Option<&str> = Some("Capability::BoundedKey");
+const ASCII_ONLY: Option<&str> = Some("carries_text_beyond_ascii = false");
 
 fn fits_if(is_accepted: bool) -> Fits {
     if is_accepted { Fits::Yes } else { Fits::No }
@@ -144,6 +150,7 @@ pub(super) fn delivery(context: &Context<'_>, label: &str, envelope: Envelope) -
         envelope,
         ctx: context.first_attempt(),
         fits: Fits::Yes,
+        excuse: None,
     }
 }
 
@@ -191,12 +198,14 @@ fn attribute_limit_deliveries(context: &Context<'_>, call: CallContext) -> [Deli
                 Some(..MAX_ATTRIBUTES) => Fits::Perhaps,
                 _ => Fits::Yes,
             },
+            excuse: Some("Guarantees::max_attributes"),
         },
         Delivery {
             label: format!("{}: a control character in metadata", call.name),
             envelope: keyed("a\u{1}b"),
             ctx: call.checked_in(),
             fits: with_controls_in_event_id(context),
+            excuse: CONTROLS,
         },
     ]
 }
@@ -352,18 +361,35 @@ fn boundary_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let forged = keyed("a\r\nankusa_tenant_id: forged");
 
     [
-        ("U+0001 in metadata", keyed("a\u{1}b"), with_controls),
-        ("U+001F in metadata", keyed("\u{1f}"), with_controls),
-        ("a line break in metadata", forged, takes_line_break),
+        (
+            "U+0001 in metadata",
+            keyed("a\u{1}b"),
+            with_controls,
+            CONTROLS,
+        ),
+        (
+            "U+001F in metadata",
+            keyed("\u{1f}"),
+            with_controls,
+            CONTROLS,
+        ),
+        ("a line break in metadata", forged, takes_line_break, None),
         (
             "a tenant of two words",
             from("two words"),
             fits_if(takes_any_key),
+            BOUNDED_KEY,
         ),
-        ("a long tenant", from(&long), fits_if(takes_any_key)),
+        (
+            "a long tenant",
+            from(&long),
+            fits_if(takes_any_key),
+            BOUNDED_KEY,
+        ),
     ]
-    .map(|(label, envelope, fits)| Delivery {
+    .map(|(label, envelope, fits, excuse)| Delivery {
         fits,
+        excuse,
         ..delivery(context, label, envelope)
     })
     .into()
@@ -386,33 +412,44 @@ pub(super) fn non_ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let scripts = keyed("schl\u{fc}ssel \u{20ac} \u{1f30a}");
     let tenant = from(Some("na\u{ef}ve"), "harbor");
 
-    [
-        (
-            "headers of several scripts",
-            with(fields(&texts)),
-            Fits::Yes,
-        ),
-        ("a header that is not UTF-8", with(octets), Fits::Yes),
-        ("a key of several scripts", scripts, fits_if(takes_text)),
+    let certain = [
+        ("headers of several scripts", with(fields(&texts))),
+        ("a header that is not UTF-8", with(octets)),
+    ]
+    .map(|(label, envelope)| delivery(context, label, envelope));
+
+    let tenant_excuse = Some("Capability::BoundedKey or carries_text_beyond_ascii = false");
+    let declared = [
+        ("a key of several scripts", scripts, takes_text, ASCII_ONLY),
         (
             "a tenant beyond ASCII",
             tenant,
-            fits_if(takes_text && takes_any_key),
+            takes_text && takes_any_key,
+            tenant_excuse,
         ),
-        ("an empty source", from(None, ""), Fits::Perhaps),
-        ("a source of zero", from(Some(""), "\0"), Fits::Perhaps),
-        (
-            "an odd source",
-            from(Some("\u{ffff}"), "\u{1f6a2} \n"),
-            Fits::Perhaps,
-        ),
-        ("an odd content type", odd_type, Fits::Perhaps),
-        ("an odd key", keyed("\u{7f}\u{85}"), Fits::Perhaps),
-        ("an odd path", odd_path, Fits::Perhaps),
     ]
-    .map(|(label, envelope, fits)| Delivery {
-        fits,
+    .map(|(label, envelope, is_accepted, excuse)| Delivery {
+        fits: fits_if(is_accepted),
+        excuse,
         ..delivery(context, label, envelope)
-    })
-    .into()
+    });
+
+    let optional = [
+        ("an empty source", from(None, "")),
+        ("a source of zero", from(Some(""), "\0")),
+        ("an odd source", from(Some("\u{ffff}"), "\u{1f6a2} \n")),
+        ("an odd content type", odd_type),
+        ("an odd key", keyed("\u{7f}\u{85}")),
+        ("an odd path", odd_path),
+    ]
+    .map(|(label, envelope)| Delivery {
+        fits: Fits::Perhaps,
+        ..delivery(context, label, envelope)
+    });
+
+    certain
+        .into_iter()
+        .chain(declared)
+        .chain(optional)
+        .collect()
 }

@@ -16,6 +16,9 @@ use crate::conformance::failure::is_timeout;
 use crate::conformance::producer::{Producer, succeeded};
 use crate::conformance::{Checked, Clock, Failure, StoredMessage, check, check_eq};
 
+/// The declaration that a sink with receipts needs.
+pub(super) const RECEIPTS: &str = "Capability::Receipt (and set StoredMessage::provider_id)";
+
 /// Returns the tolerance for an event that happens later than it is due. The tolerance is shorter
 /// than the default settings, so that a case can distinguish its own setting from a default.
 pub(super) fn slack(context: &Context<'_>) -> Duration {
@@ -57,6 +60,15 @@ pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
     let expected = "a retryable class";
     check(class.is_retryable(), step, expected, class.as_str())
         .map_err(|failure| failure.with_error(error))
+}
+
+/// Compares two byte strings. A failure reports the offset of the first difference, but no content.
+pub(super) fn check_bytes(step: &str, should: &[u8], is: &[u8]) -> Checked {
+    let differs = should.iter().zip(is).position(|(a, b)| a != b);
+    let place = differs.unwrap_or_else(|| should.len().min(is.len()));
+    let expected = format!("{} bytes, unchanged", should.len());
+    let observed = format!("{} bytes, of which byte {place} differs", is.len());
+    check(should == is, step, expected, observed)
 }
 
 /// Checks that all results are `Ok`.

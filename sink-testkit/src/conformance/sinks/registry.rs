@@ -145,7 +145,12 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
         true => ConcurrencyLimit::SelfLimited,
         false => ConcurrencyLimit::HostLimited,
     };
-    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit())?;
+    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit()).map_err(|failure| {
+        match bounds_itself {
+            true => failure,
+            false => failure.unless_declared("Capability::Ceilings or Capability::OwnBounds"),
+        }
+    })?;
 
     if profile.carries_own_bodies {
         // Such a sink sends every body inline, and never uses a claim check.
@@ -172,7 +177,8 @@ async fn the_description_names_the_destination(context: &Context<'_>) -> Checked
     check_eq(step, &description, &sink.another()?.sink.describe())?;
 
     if !context.profile.has(Capability::Description) {
-        return check_eq("an undeclared description", &None, &description);
+        return check_eq("an undeclared description", &None, &description)
+            .map_err(|failure| failure.unless_declared("Capability::Description"));
     }
     let Some(description) = description else {
         return check(false, "describe", "a description", "none");

@@ -125,7 +125,13 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         let id = envelope.id().to_string();
         let copies = owners.iter().filter(|(owner, _)| *owner == id);
         let step = format!("copies of {ATTEMPTS} attempts");
-        sink.named(check_eq(&step, &expected, &copies.clone().count()))?;
+        let count = copies.clone().count();
+        sink.named(
+            check_eq(&step, &expected, &count).map_err(|failure| match count {
+                DISTINCT => failure.unless_declared("Guarantees::dedup_window"),
+                _ => failure,
+            }),
+        )?;
         // Check the ids even if the destination does not deduplicate, because its consumers may
         // deduplicate by them.
         let ids = copies.filter_map(|(_, message)| message.dedup_id.as_ref());

@@ -21,7 +21,7 @@ use crate::conformance::producer::{Producer, failed, succeeded};
 use crate::conformance::scan::absent;
 use crate::conformance::{
     Capability, Case, Checked, Clock, Duplicates, Failure, Fault, FaultKind, Hold, Operation,
-    StoredMessage, check, check_eq,
+    StoredMessage, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -77,13 +77,16 @@ async fn what_is_delivered_is_read_back(context: &Context<'_>) -> Checked {
     }
     // Fail early if a secret of the fixture is too short to search for.
     absent("secrets", &context.fixture.secrets(), "")?;
-    for _ in 0..3 {
-        sink.deliver_ok(&context.envelope()).await?;
+    let envelopes = [(); 3].map(|()| context.envelope());
+    for envelope in &envelopes {
+        sink.deliver_ok(envelope).await?;
     }
     if sink.wait_for(3).await.is_err() {
         let seen = sink.stored().await?.len();
         let expected = "the 3 messages that the sink acknowledged, from `stored`";
-        return check(false, "read back", expected, format!("{seen} messages"));
+        let failure = Failure::new("read back", expected, format!("{seen} messages"));
+        let last = envelopes[2].id().to_string();
+        return sink.traced(Err(failure.about(&last))).await;
     }
     sink.all_once().await
 }

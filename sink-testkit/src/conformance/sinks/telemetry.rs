@@ -113,10 +113,11 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
     if !context.profile.has(Capability::Telemetry) {
         let is_counted = series.iter().any(|series| series.starts_with("messaging_"));
         let seen = "a metric whose name starts with `messaging_`";
-        check(!is_counted, "undeclared metrics", "none", seen)?;
+        let advised = |failure: Failure| failure.unless_declared("Capability::Telemetry");
+        check(!is_counted, "undeclared metrics", "none", seen).map_err(advised)?;
         let is_traced = text.contains("messaging.");
         let seen = "a field whose name contains `messaging.`";
-        return check(!is_traced, "undeclared spans", "none", seen);
+        return check(!is_traced, "undeclared spans", "none", seen).map_err(advised);
     }
 
     check(after_one > 0, "series", "some", "none")?;

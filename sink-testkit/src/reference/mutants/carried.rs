@@ -65,9 +65,29 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "sends every message to the destination of the host's first sink",
         "a_message_goes_to_its_own_destination",
-        "phantom",
+        "misrouted: expected the message",
         Seam::Shared(|_| "one for all".to_owned()),
     ),
+    Mutant::new(
+        "sends every message to the broker's default destination",
+        "what_is_delivered_is_read_back",
+        "at hooks; observed it at default",
+        Seam::Build(|options, services, honest| {
+            let broker = &world(services)?.broker;
+            broker.create("default", QueueKind::Plain, Alphabet::Any, MAX_BYTES);
+            let mut options = options.clone();
+            options["destination"] = "default".into();
+            honest(&options)
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "truncates a message to 1,024 bytes",
+        "every_envelope_arrives_as_it_is",
+        "observed a body of 1024 bytes",
+        Seam::Entry(|message| message.body.truncate(1_024)),
+    )
+    .in_mode(Mode::Bare),
     Mutant::new(
         "sends a large body inline although it is in the claim check",
         "a_large_body_goes_to_the_claim_check_once",
@@ -267,7 +287,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "sets a key although it declares none",
         "every_envelope_arrives_as_it_is",
-        "the key of an empty body: expected None",
+        "declare Capability::Key",
         Seam::Entry(|entry| entry.key = Some("harbor".to_owned())),
     )
     .in_mode(Mode::PlainSingle),
@@ -284,7 +304,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "returns receipts although it declares none",
         "every_envelope_arrives_as_it_is",
-        "the receipt of an empty body: expected Receipt { provider_id: None",
+        "declare Capability::Receipt",
         Seam::Answer(|_, answer| answer.map(|receipt| receipt.with_provider_id("made up"))),
     )
     .in_mode(Mode::Bare),

@@ -84,7 +84,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "shares one client between sinks of different servers",
         HISTORY,
-        LOST,
+        "misrouted: expected the message",
         Seam::Deliver(|call| {
             Box::pin(async move {
                 let own = call.parts.config.host.clone();

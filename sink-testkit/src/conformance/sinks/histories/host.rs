@@ -16,7 +16,8 @@ use super::step::{Step, Target};
 use crate::conformance::context::Context;
 use crate::conformance::failure::is_timeout;
 use crate::conformance::producer::failed;
-use crate::conformance::{Capability, Checked, Destination, Fixture, Profile, check};
+use crate::conformance::producer::misrouting::misrouted;
+use crate::conformance::{Capability, Checked, Destination, Failure, Fixture, Profile, check};
 
 /// The time limits of a history.
 #[derive(Clone, Copy)]
@@ -63,6 +64,17 @@ pub(super) struct Place {
     pub(super) ledger: Ledger,
     pub(super) was_deleted: Cell<bool>,
     is_unwritable: Cell<bool>,
+}
+
+impl Place {
+    fn label(&self) -> String {
+        let server = if self.is_remote {
+            " on the other server"
+        } else {
+            ""
+        };
+        format!("{}{server}", self.destination.name())
+    }
 }
 
 struct Member {
@@ -314,6 +326,29 @@ impl<'c> Host<'c> {
         };
         let (ledger, server) = (&place.ledger, self.server(place.is_remote));
         let stored = ledger.verify(self.context, server, &place.destination, copies);
-        stored.await.map(drop)
+        match stored.await {
+            Ok(_) => Ok(()),
+            Err(failure) => Err(self.misrouting(place, &failure).await.unwrap_or(failure)),
+        }
+    }
+
+    /// Reports a lost or phantom message as misrouted if another place, which may be on another
+    /// server, has it or should have it.
+    async fn misrouting(&self, place: &Place, failure: &Failure) -> Option<Failure> {
+        let id = failure.envelope_id()?;
+        if failure.step() == "phantom" {
+            let intended = self.places.iter().find(|it| it.ledger.knows(id))?;
+            return Some(misrouted(id, &intended.label(), &place.label()));
+        } else if failure.step() != "lost" {
+            return None;
+        }
+
+        for other in self.places.iter().filter(|it| !it.ledger.knows(id)) {
+            let stored = self.server(other.is_remote).stored(&other.destination);
+            if stored.await.ok()?.iter().any(|it| it.envelope_id() == id) {
+                return Some(misrouted(id, &place.label(), &other.label()));
+            }
+        }
+        None
     }
 }

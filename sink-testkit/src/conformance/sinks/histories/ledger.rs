@@ -9,6 +9,7 @@ use dispatch_api::message::Content;
 use dispatch_api::{DeliveryContext, Envelope, Sink, deliver_contained};
 use tokio::time::{Instant, sleep};
 
+use super::super::helpers::{RECEIPTS, check_bytes};
 use crate::conformance::context::Context;
 use crate::conformance::history::History;
 use crate::conformance::{
@@ -61,6 +62,11 @@ impl Ledger {
         result
     }
 
+    /// Whether this envelope was sent to the ledger's destination.
+    pub(super) fn knows(&self, envelope_id: &str) -> bool {
+        self.history.borrow().knows(envelope_id)
+    }
+
     /// Forgets the acknowledgements and receipts, after the destination has been deleted.
     pub(super) fn forget_acknowledgements(&self) {
         self.history.borrow_mut().forget_acknowledgements();
@@ -94,8 +100,8 @@ impl Ledger {
                     sleep(profile.patience() / 100).await;
                 }
                 verdict => {
-                    verdict?;
-                    self.check_receipts(&stored)?;
+                    context.traced(verdict, server, destination).await?;
+                    self.check_receipts(context, &stored)?;
                     self.check_bodies(&stored)?;
                     return Ok(stored);
                 }
@@ -103,7 +109,7 @@ impl Ledger {
         }
     }
 
-    fn check_receipts(&self, stored: &[StoredMessage]) -> Checked {
+    fn check_receipts(&self, context: &Context<'_>, stored: &[StoredMessage]) -> Checked {
         let named = stored.iter().filter_map(|it| {
             Some(Named {
                 provider_id: it.provider_id.clone()?,
@@ -117,15 +123,22 @@ impl Ledger {
             "the id of its own message",
             "another id",
         )
+        .map_err(|failure| match context.profile.has(Capability::Receipt) {
+            true => failure,
+            false => failure.unless_declared(RECEIPTS),
+        })
     }
 
     fn check_bodies(&self, stored: &[StoredMessage]) -> Checked {
         let bodies = self.bodies.borrow();
-        let mut messages = stored.iter().flat_map(StoredMessage::message);
-        let holds = messages.all(|message| match &message.content {
-            Content::Inline(body) => bodies.get(&*message.id) == Some(body),
-            Content::Claim(_) => true,
-        });
-        check(holds, "a stored body", "the delivered bytes", "other bytes")
+        for message in stored.iter().flat_map(StoredMessage::message) {
+            // `History::judge` has already rejected a message that was never sent.
+            if let (Some(sent), Content::Inline(body)) =
+                (bodies.get(&*message.id), &message.content)
+            {
+                check_bytes("a stored body", sent, body)?;
+            }
+        }
+        Ok(())
     }
 }
