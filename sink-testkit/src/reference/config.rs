@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::BatchSettings;
-use dispatch_api::plugin::{Problems, inline_limit, read_options};
+use dispatch_api::message::Format;
+use dispatch_api::plugin::{Problems, WithFormat, inline_limit};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -82,6 +83,7 @@ pub(super) struct ReferenceConfig {
     pub(super) vault: Option<Arc<Broker>>,
     /// The batch settings, or `None` if batching is disabled.
     pub(super) batching: Option<BatchSettings>,
+    pub(super) format: Format,
     pub(super) inline_max_bytes: NonZeroUsize,
     pub(super) max_message_bytes: usize,
     pub(super) timeout: Duration,
@@ -96,7 +98,9 @@ impl ReferenceConfig {
         broker: &Arc<Broker>,
     ) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let options: Options = read_options(options, &mut problems);
+        let WithFormat {
+            options, format, ..
+        } = WithFormat::<Options>::read(options, &mut problems);
 
         let mut credential = |key: &str, value: Option<String>| {
             let value = value.unwrap_or_default();
@@ -142,6 +146,7 @@ impl ReferenceConfig {
             secret,
             vault: options.vault.then(|| Arc::clone(broker)),
             batching: is_batched.then_some(batching),
+            format,
             inline_max_bytes: inline,
             max_message_bytes: usize::try_from(largest).unwrap_or(MAX_BYTES),
             timeout: Duration::from_millis(options.timeout_ms.unwrap_or(5_000)),
@@ -151,7 +156,7 @@ impl ReferenceConfig {
 
     /// The JSON schema of the options.
     pub(super) fn schema() -> Value {
-        schemars::schema_for!(Options).to_value()
+        WithFormat::<Options>::schema()
     }
 
     /// Whether the destination keeps order.

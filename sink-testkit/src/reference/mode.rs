@@ -15,7 +15,7 @@ pub(super) enum Mode {
     PlainSingle,
     /// Returns before the broker has confirmed the message.
     NotDurable,
-    /// Accepts only ASCII attributes, and sends one request at a time.
+    /// Accepts only ASCII attributes and text bodies, and sends one request at a time.
     TextOnly,
     /// Accepts every character, and has no receipts, description, telemetry or faults.
     Bare,

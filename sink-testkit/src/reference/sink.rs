@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dispatch_api::batch::{
     Answer, BatchEntry, BatchReply, BatchSender, Batcher, Flush, FlushReason,
 };
-use dispatch_api::message::Message;
+use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
     ConcurrencyLimit, Description, DrainReport, Fingerprint, Guarantees, HostServices, InFlight,
     Ordering, catch_recorder_panic,
@@ -73,8 +73,15 @@ impl ReferenceSink {
         ctx: &DeliveryContext,
     ) -> Result<StoredMessage, SinkError> {
         let config = &self.sender.config;
-        let sent = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
-        let mut message = StoredMessage::new(sent.encode());
+        let sent = match config.format {
+            Format::Raw => Message::for_raw_delivery(envelope, ctx),
+            _ => Message::for_delivery(envelope, ctx, config.inline_max_bytes),
+        };
+        let mut message = StoredMessage::new(sent.payload());
+        if !config.mode.alphabet().takes_body(&message.body) {
+            let text = "the destination accepts only text that is not empty";
+            return Err(SinkError::permanent("InvalidBody", text));
+        }
 
         let own = sent.own_attributes().iter();
         let own = own.map(|(name, value)| (&**name, value.into()));
@@ -166,7 +173,8 @@ impl Sink for ReferenceSink {
     }
 
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        Some(self.sender.config.inline_max_bytes)
+        let config = &self.sender.config;
+        (config.format == Format::Message).then_some(config.inline_max_bytes)
     }
 
     fn guarantees(&self) -> Guarantees {

@@ -148,7 +148,7 @@ impl Refusal {
                 SinkError::config("BadCredentials", at("correct key_id and secret"))
             }
             "Redirect" => SinkError::config(self.code, at("the broker points elsewhere")),
-            "MessageTooLarge" | "InvalidAttribute" | "InvalidKey" | "Gone" => {
+            "MessageTooLarge" | "InvalidAttribute" | "InvalidBody" | "InvalidKey" | "Gone" => {
                 SinkError::permanent(self.code, at("the request is refused"))
             }
             // An expired key is transient because the next request reads the vault again.

@@ -2,32 +2,30 @@
 
 use std::num::NonZeroUsize;
 
-use bytes::Bytes;
 use dispatch_api::message::{Content, HeaderField, Message, Redelivery};
-use dispatch_api::{Envelope, ErrorClass, Receipt};
-use futures_util::future::join_all;
+use dispatch_api::{Envelope, Receipt};
 
-use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
-use super::helpers::{RECEIPTS, check_bytes, check_refused};
+use super::comparison::{check_metadata, check_receipt, deliver_each, expected};
+use super::envelopes::{Delivery, ascii_deliveries, claimed, non_ascii_deliveries};
+use super::helpers::{check_bytes, check_refused};
 use super::options::allowed_limit;
+use super::raw;
 use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, INLINE_MAX};
 use crate::conformance::producer::{Producer, failed, succeeded};
-use crate::conformance::{
-    Capability, Case, Checked, Clock, Failure, StoredMessage, check, check_eq,
-};
+use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, check, check_eq};
 
 pub(super) const CASES: &[Case] = &[
     case!(
         every_envelope_arrives_as_it_is,
-        "body, headers, fields, metadata, key and receipt match the envelope; an envelope that \
-         cannot be carried fails alone"
+        "body, headers, fields, metadata, key and receipt match the envelope, in each format; an \
+         envelope that cannot be carried fails alone"
     ),
     case!(
         text_of_every_script_arrives_as_it_is,
-        "non-ASCII text arrives unchanged and causes no panic"
+        "non-ASCII text arrives unchanged in each format, and causes no panic"
     ),
     case!(
         a_message_counts_as_the_destination_counts_it,
@@ -44,11 +42,13 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 async fn every_envelope_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &ascii_deliveries(context)).await
+    all_arrive(context, &ascii_deliveries(context)).await?;
+    raw::all_arrive(context, raw::payload_deliveries).await
 }
 
 async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &non_ascii_deliveries(context)).await
+    all_arrive(context, &non_ascii_deliveries(context)).await?;
+    raw::all_arrive(context, raw::script_deliveries).await
 }
 
 /// Delivers the envelopes concurrently to a new destination, and compares each with its stored
@@ -59,31 +59,7 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
         sink = sink.with_option("inline_max_bytes", INLINE_MAX)?;
     }
 
-    // All at once, they could use up the sink's timeout on a busy machine.
-    let at_once = match context.profile.clock {
-        Clock::Paused => usize::MAX,
-        Clock::Real => 25,
-    };
-    let mut answers = Vec::new();
-    for wave in deliveries.chunks(at_once) {
-        let running = wave.iter().map(|it| sink.deliver_in(&it.envelope, &it.ctx));
-        answers.extend(context.ended("the results", join_all(running)).await?);
-    }
-
-    let mut taken = Vec::new();
-    for (delivery, answer) in deliveries.iter().zip(answers) {
-        let step = format!("deliver {}", delivery.label);
-        if delivery.fits == Fits::Yes || (delivery.fits == Fits::Perhaps && answer.is_ok()) {
-            let is_rejected = matches!(&answer, Err(it) if it.class() == ErrorClass::Permanent);
-            let receipt = succeeded(&step, answer).map_err(|failure| match delivery.excuse {
-                Some(declaration) if is_rejected => failure.unless_declared(declaration),
-                _ => failure,
-            })?;
-            taken.push((delivery, receipt));
-        } else {
-            check_refused(&step, &failed(&step, answer)?)?;
-        }
-    }
+    let taken = deliver_each(context, &sink, deliveries).await?;
     sink.traced(all_stored(context, &sink, &taken).await).await
 }
 
@@ -206,107 +182,11 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
     check_metadata(context, delivery, &should, stored)
 }
 
-/// Compares the attributes and the key of a stored message with those of the expected one.
-pub(super) fn check_metadata(
-    context: &Context<'_>,
-    delivery: &Delivery,
-    should: &Message<'_>,
-    stored: &StoredMessage,
-) -> Checked {
-    let (label, envelope) = (&delivery.label, &delivery.envelope);
-    let mut should = expected(context, should);
-    let refuses_controls = context.profile.has(Capability::RefusesControlCharacters);
-    if refuses_controls || context.profile.has(Capability::OmitsInvalidEventId) {
-        should.attributes.retain(|(name, value)| {
-            let is_forbidden = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
-            let must_omit = refuses_controls && value.iter().any(is_forbidden);
-            let has_omitted =
-                value.iter().any(u8::is_ascii_control) && stored.attribute(name).is_none();
-            !(Message::may_omit(name) && (must_omit || has_omitted))
-        });
-    }
-
-    check_attributes(label, &should.attributes, &stored.attributes)?;
-    let key = match context.profile.has(Capability::Key) {
-        true => (context.profile.key).key(envelope.tenant_id(), envelope.source_id()),
-        false => None,
-    };
-    check_eq(&format!("the key of {label}"), &key, &stored.key).map_err(|failure| {
-        match context.profile.has(Capability::Key) {
-            true => failure,
-            false => failure.unless_declared("Capability::Key"),
-        }
-    })
-}
-
-/// Returns the body and attributes that a destination must store for this message.
-fn expected(context: &Context<'_>, message: &Message<'_>) -> StoredMessage {
-    let carries_empty = context.profile.carries_empty_attributes;
-    let mut stored = StoredMessage::new(message.payload());
-    stored.attributes = message
-        .attributes()
-        .into_iter()
-        .filter(|(_, value)| carries_empty || !value.is_empty())
-        .map(|(name, value)| (name.to_owned(), Bytes::from(value.into_owned())))
-        .collect();
-    stored
-}
-
 fn form(content: &Content) -> &'static str {
     match content {
         Content::Inline(_) => "inside the message",
         Content::Claim(_) => "a claim-check reference",
     }
-}
-
-/// Checks that the stored attributes are exactly those of the wire format, each present once.
-fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Bytes)]) -> Checked {
-    let names = |pairs: &[(String, Bytes)]| {
-        let mut names: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
-        names.sort_unstable();
-        names
-    };
-    let step = format!("the names of the metadata of {label}");
-    check_eq(&step, &names(should), &names(is)).map_err(|failure| {
-        let mut omitted = should.iter().filter(|(name, _)| !names(is).contains(name));
-        match omitted.next() {
-            Some((_, value)) if value.is_empty() => {
-                failure.unless_declared("carries_empty_attributes = false")
-            }
-            Some((name, value))
-                if Message::may_omit(name) && value.iter().any(u8::is_ascii_control) =>
-            {
-                failure.unless_declared("Capability::OmitsInvalidEventId")
-            }
-            _ => failure,
-        }
-    })?;
-
-    for (name, value) in should {
-        let stored = is.iter().find(|(known, _)| known == name);
-        let stored = stored.map_or(&b""[..], |(_, value)| value);
-        check_bytes(&format!("the metadata {name} of {label}"), value, stored)?;
-    }
-    Ok(())
-}
-
-/// Checks that the receipt identifies the stored message, or is empty if the profile declares no
-/// receipts.
-fn check_receipt(
-    context: &Context<'_>,
-    label: &str,
-    stored: &StoredMessage,
-    receipt: &Receipt,
-) -> Checked {
-    let step = format!("the receipt of {label}");
-    if !context.profile.has(Capability::Receipt) {
-        let verdict = check_eq(&step, &Receipt::new(), receipt);
-        return verdict.map_err(|failure| failure.unless_declared(RECEIPTS));
-    }
-    let names_it = receipt.provider_id.is_some() || receipt.sequence.is_some();
-    check(names_it, &step, "a provider id or a sequence", "neither")?;
-    check_eq(&step, &stored.provider_id, &receipt.provider_id)?;
-    check_eq(&step, &stored.sequence, &receipt.sequence)
 }
 
 /// Returns the size of this envelope's message on a first attempt, as the destination counts it.

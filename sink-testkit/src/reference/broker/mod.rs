@@ -80,7 +80,7 @@ pub(super) enum Alphabet {
     Any,
     /// Every character except control characters.
     Text,
-    /// ASCII characters except control characters.
+    /// ASCII characters except control characters. As at SQS, a body must also be text.
     Ascii,
 }
 
@@ -93,6 +93,10 @@ impl Alphabet {
             Self::Text => is_text,
             Self::Ascii => is_text && value.is_ascii(),
         }
+    }
+
+    pub(super) fn takes_body(self, body: &[u8]) -> bool {
+        self != Self::Ascii || (!body.is_empty() && std::str::from_utf8(body).is_ok())
     }
 }
 

@@ -81,6 +81,8 @@ impl Queue {
             Some("TooManyAttributes")
         } else if !values.all(|value| self.alphabet.takes(value)) {
             Some("InvalidAttribute")
+        } else if !self.alphabet.takes_body(&message.body) {
+            Some("InvalidBody")
         } else if message.dedup_id.is_some() != is_ordered {
             Some("DedupMisplaced")
         } else if is_ordered && !message.key.as_deref().is_some_and(is_key) {

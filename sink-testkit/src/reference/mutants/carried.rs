@@ -178,6 +178,34 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
+        "treats a raw payload as text",
+        "every_envelope_arrives_as_it_is",
+        "format = \"raw\": the payload of invalid UTF-8: expected 3 bytes, unchanged; observed 9",
+        Seam::Entry(|message| {
+            message.body = String::from_utf8_lossy(&message.body).into_owned().into();
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "trims a raw payload, and sends it without attributes",
+        "every_envelope_arrives_as_it_is",
+        "no such message, but unknown ones of",
+        Seam::Entry(|message| {
+            if message.message().is_err() {
+                message.body = message.body.trim_ascii().to_vec().into();
+                message.attributes.clear();
+            }
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "leaves it to the broker to reject a raw payload",
+        "every_envelope_arrives_as_it_is",
+        "requests for the rejection of an empty body: expected 0; observed 1",
+        Seam::Config(|config| config.mode = Mode::PlainSingle),
+    )
+    .in_mode(Mode::TextOnly),
+    Mutant::new(
         "parses and re-encodes a JSON body",
         "every_envelope_arrives_as_it_is",
         "the body of keys out of order, and twice",
