@@ -27,6 +27,9 @@ use crate::sqs::Hold;
 /// The receive time of every envelope in the suite, in milliseconds since the Unix epoch.
 const RECEIVED_AT: i64 = 1_767_225_600_123;
 
+/// The check that is impossible if destinations exist on demand.
+const ON_DEMAND: &str = "a missing destination (Fixture::destinations lists Fixture::missing)";
+
 /// The fixture, profile and state of one running case.
 pub(super) struct Context<'f> {
     pub(super) fixture: &'f dyn Fixture,
@@ -151,6 +154,23 @@ impl<'f> Context<'f> {
     pub(super) async fn destinations(&self) -> Checked<Vec<String>> {
         let listed = self.fixture.destinations();
         self.of_fixture("list the destinations", listed).await
+    }
+
+    /// Returns a destination that does not exist, or `None` if the broker has every destination on
+    /// demand. A fixture says so by listing its `missing` one, and the rule is then not proved.
+    pub(super) async fn missing(&self) -> Checked<Option<Destination>> {
+        let missing = self.fixture.missing();
+        let is_listed = self
+            .destinations()
+            .await?
+            .iter()
+            .any(|it| it == missing.name());
+        // If it has messages, a sink has created it, which must not excuse that sink.
+        if is_listed && self.stored(&missing).await?.is_empty() {
+            self.unchecked(ON_DEMAND);
+            return Ok(None);
+        }
+        Ok(Some(missing))
     }
 
     /// Awaits a fixture call as the given step. An error or a hang is attributed to the fixture,

@@ -2,6 +2,8 @@
 
 #![allow(clippy::panic, reason = "a case that panics is one of the subjects")]
 
+mod small_fixtures;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -157,11 +157,13 @@ async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
 }
 
 async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Checked {
+    let Some(missing) = context.missing().await? else {
+        return Ok(());
+    };
     // Its destination also keeps the list of destinations from being empty.
     let bystander = Bystander::connect(context).await?;
     let before = context.destinations().await?;
-    let missing = context.fixture.missing();
-    let sink = context.producer_to(missing.clone())?;
+    let sink = context.producer_to(missing)?;
 
     let step = "a missing destination";
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
@@ -174,7 +176,12 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
             continue;
         }
 
-        let error = failed(step, answer)?;
+        let error = failed(step, answer).map_err(|failure| {
+            failure.with_note(
+                "if the broker has every destination on demand, list Fixture::missing in \
+                 Fixture::destinations",
+            )
+        })?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
         let is_named = sink.is_named_in(&ErrorChain(&error).to_string());
         let rule = "the destination's name in the text";

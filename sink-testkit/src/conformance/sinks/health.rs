@@ -47,8 +47,10 @@ async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Ch
             Failure::new(step, "Ok", ErrorChain(&error).to_string()).timing_if(is_timeout(&error))
         })?;
 
-    let missing = context.producer_to(context.fixture.missing())?;
-    let mut unusable = vec![("check a missing destination", missing)];
+    let mut unusable = Vec::new();
+    if let Some(missing) = context.missing().await? {
+        unusable.push(("check a missing destination", context.producer_to(missing)?));
+    }
     if context.profile.has(Capability::Credentials) {
         let options = with_wrong_secret(context, usable.options())?;
         unusable.push(("check with a wrong secret", usable.with_options(&options)?));

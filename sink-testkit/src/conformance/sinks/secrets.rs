@@ -8,7 +8,7 @@ use std::thread;
 
 use dispatch_api::message::HeaderField;
 use dispatch_api::plugin::BuiltSink;
-use dispatch_api::{DeliveryContext, Envelope, Sink, SinkError};
+use dispatch_api::{DeliveryContext, Envelope, Sink};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -72,13 +72,16 @@ async fn diagnostics(
         .with_dedupe_key(PAYLOAD[2]);
     producer.deliver_ok(&envelope).await?;
 
-    let nowhere = context.producer_to(context.fixture.missing())?;
-    let missing = nowhere.deliver(&envelope).await;
+    let nowhere = context.missing().await?.map(|it| context.producer_to(it));
+    let nowhere = nowhere.transpose()?;
+    let missing = match &nowhere {
+        Some(nowhere) => nowhere.deliver(&envelope).await.err(),
+        None => None,
+    };
     context.settle().await;
     producer.drain().await?;
     let closed = producer.deliver_err(&envelope).await?;
 
-    let shown = |error: SinkError| printed(&error);
     Ok(vec![
         ("the Debug of the sink", format!("{sink:?}{sink:#?}")),
         ("the key of the sink", format!("{key:?}")),
@@ -86,7 +89,7 @@ async fn diagnostics(
         ("the schema", (context.plugin().schema)().to_string()),
         (
             "an error of a missing destination",
-            missing.map_or_else(shown, |_| String::new()),
+            missing.as_ref().map(printed).unwrap_or_default(),
         ),
         ("an error of a closed sink", printed(&closed)),
         ("a log record or span", observer.text_without_echoes()),

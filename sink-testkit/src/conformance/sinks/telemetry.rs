@@ -202,6 +202,7 @@ impl Recorder for PanickingRecorder {
 
 async fn a_broken_recorder_changes_no_answer(context: &Context<'_>) -> Checked {
     let destination = context.destination().await?;
+    let missing = context.missing().await?;
     let recorder = PanickingRecorder::default();
     {
         let _metrics = metrics::set_default_local_recorder(&recorder);
@@ -210,8 +211,8 @@ async fn a_broken_recorder_changes_no_answer(context: &Context<'_>) -> Checked {
         for answer in sink.deliver_all(&few(context)).await {
             succeeded("deliver", answer)?;
         }
-        if context.profile.has(Capability::Durable) {
-            let nowhere = context.producer_to(context.fixture.missing())?;
+        if let Some(missing) = missing.filter(|_| context.profile.has(Capability::Durable)) {
+            let nowhere = context.producer_to(missing)?;
             let error = nowhere.deliver_err(&context.envelope()).await?;
             check_error("a failure", ErrorClass::Config, Outcome::NotStored, &error)?;
         }

@@ -134,8 +134,11 @@ impl Host<'_> {
 
     pub(super) async fn misroute(&self) -> Checked {
         let (context, fixture) = (self.context, self.context.fixture);
-        let missing = fixture.missing();
-        let (sink, ledger) = (self.sink_to(fixture, &missing)?, Ledger::default());
+        let Some(missing) = &self.missing else {
+            return Ok(());
+        };
+
+        let (sink, ledger) = (self.sink_to(fixture, missing)?, Ledger::default());
         let attempts = (0..WAVE).map(async |index| {
             // With one ordering key, each delivery could wait for the timeouts of the others.
             let envelope = context.envelope_from(Some("quay-7"), &format!("berth-{index}"), "{}");
@@ -146,9 +149,7 @@ impl Host<'_> {
         });
 
         if try_join_all(attempts).await?.iter().any(Result::is_ok) {
-            ledger
-                .verify(context, fixture, &missing, usize::MAX)
-                .await?;
+            ledger.verify(context, fixture, missing, usize::MAX).await?;
         }
         Ok(())
     }
@@ -261,7 +262,10 @@ impl Host<'_> {
         place.ledger.forget_acknowledgements();
         let envelope = context.envelope();
         let (result, ()) = tokio::try_join!(self.attempt(at, &envelope), self.attempt_beside(at))?;
-        failed("a deleted destination", result)?;
+        // A broker without missing destinations stores the message, which the ledger verifies.
+        if self.missing.is_some() {
+            failed("a deleted destination", result)?;
+        }
         if has_check {
             // The result does not matter here, but the sink must not remember it.
             self.check(at).await?;

@@ -87,6 +87,8 @@ struct Member {
 pub(super) struct Host<'c> {
     pub(super) context: &'c Context<'c>,
     pub(super) limits: Limits,
+    /// A destination that does not exist, if a step needs one and the broker has any.
+    pub(super) missing: Option<Destination>,
     remote: Option<Box<dyn Fixture>>,
     places: Vec<Place>,
     members: Vec<Member>,
@@ -103,9 +105,15 @@ impl<'c> Host<'c> {
             faults.clear();
         }
 
+        let needs_missing = |step: &Step| matches!(step, Step::Misroute | Step::Recreate(_));
+        let missing = match steps.iter().any(needs_missing) {
+            true => context.missing().await?,
+            false => None,
+        };
         let mut host = Self {
             context,
             limits,
+            missing,
             remote: None,
             places: Vec::new(),
             members: Vec::new(),

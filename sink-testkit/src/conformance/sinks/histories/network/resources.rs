@@ -299,8 +299,9 @@ async fn keep_delivering(client: &Client<'_>) -> Checked {
 pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Checked {
     let client = Client::connect(context, Timeout::Long).await?;
     let mut rejected = refused_credentials(context, &client.destination)?;
-    let missing = context.fixture.options(&context.fixture.missing());
-    rejected.push(("a missing destination", missing));
+    if let Some(missing) = context.missing().await? {
+        rejected.push(("a missing destination", context.fixture.options(&missing)));
+    }
     let limit = client.proxy.traffic().open + SLACK;
 
     // Each sink makes one delivery, so that even a client with a single connection leaks one
