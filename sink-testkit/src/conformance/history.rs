@@ -16,6 +16,8 @@ use super::stored::StoredMessage;
 /// The record is compared with the stored messages, using these terms:
 ///
 /// - A *lost* message was acknowledged but is not stored.
+/// - A *misrouted* message is stored at another destination. This record sees it as lost or as a
+///   phantom, and the case then traces it.
 /// - A *phantom* message is stored but was never attempted.
 /// - A *leaked* message is stored although every delivery of it was refused.
 /// - A *recovered* message is stored after an unknown outcome, which is allowed.

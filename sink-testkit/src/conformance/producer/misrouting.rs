@@ -27,26 +27,32 @@ impl Context<'_> {
         };
 
         // The search only improves the report, so its own errors are ignored.
-        let search = timeout(self.profile.patience(), holders(server, id));
-        let holders = search.await.unwrap_or_default();
-        match holders.first() {
-            Some(other) if !holders.contains(destination) => {
-                Err(misrouted(id, destination.name(), other.name()))
-            }
+        let search = timeout(
+            self.profile.patience(),
+            find_elsewhere(server, destination, id),
+        );
+        match search.await {
+            Ok(Some(other)) => Err(misrouted(id, destination.name(), other.name())),
             _ => result,
         }
     }
 }
 
-/// Returns the destinations that store this message.
-async fn holders(server: &dyn Fixture, id: &str) -> Vec<Destination> {
-    let mut holders = Vec::new();
-    for name in server.destinations().await.unwrap_or_default() {
-        let destination = Destination::new(name);
-        let stored = server.stored(&destination).await.unwrap_or_default();
-        if stored.iter().any(|message| message.envelope_id() == id) {
-            holders.push(destination);
+/// Returns another destination that stores this message, unless its own does.
+async fn find_elsewhere(server: &dyn Fixture, own: &Destination, id: &str) -> Option<Destination> {
+    let is_at = async |destination: &Destination| {
+        let stored = server.stored(destination).await.unwrap_or_default();
+        stored.iter().any(|message| message.envelope_id() == id)
+    };
+    if is_at(own).await {
+        return None;
+    }
+
+    for name in server.destinations().await.ok()? {
+        let other = Destination::new(name);
+        if other != *own && is_at(&other).await {
+            return Some(other);
         }
     }
-    holders
+    None
 }

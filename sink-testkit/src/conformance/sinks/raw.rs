@@ -3,6 +3,7 @@
 //! A raw payload must arrive byte for byte, or be rejected permanently before any request. A fixture
 //! need not be able to read raw payloads. If it cannot, the rule is not proved.
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::str::from_utf8;
 
@@ -113,19 +114,9 @@ async fn check_all(
             continue;
         }
 
-        let stored = read_back(sink, taken.len()).await;
-        let verdict = stored
-            .filter(|it| it.len() > before)
-            .map(|it| compare(context, &taken, it));
-        match verdict {
-            Some(Ok(())) => {}
-            Some(Err(failure)) if !fixture_alters(context, deliveries).await => {
-                return Err(failure);
-            }
-            _ => {
-                context.unchecked(format!("{kind} (Fixture::stored did not return them)"));
-                return Ok(());
-            }
+        if !check_stored(context, sink, &taken, before).await? {
+            context.unchecked(format!("{kind} (Fixture::stored did not return them)"));
+            return Ok(());
         }
     }
 
@@ -136,6 +127,30 @@ async fn check_all(
         }
     }
     Ok(())
+}
+
+/// Checks the stored payloads, of which the first `checked` are known to arrive. Returns `false` if
+/// the fixture seems unable to read the others.
+async fn check_stored(
+    context: &Context<'_>,
+    sink: &Producer<'_>,
+    taken: &[(&Delivery, Receipt)],
+    checked: usize,
+) -> Checked<bool> {
+    let Some(stored) = read_back(sink, taken.len()).await else {
+        return Ok(false);
+    };
+    let has_new = stored.len() > checked;
+    let Err(failure) = compare(context, taken, stored) else {
+        return Ok(true);
+    };
+
+    // If no new payload appears, the fixture may skip what it cannot decode.
+    let is_readable = fixture_reads(context, &taken[checked..]).await;
+    match is_readable.unwrap_or(has_new) {
+        true => Err(failure),
+        false => Ok(false),
+    }
 }
 
 /// Waits for `count` messages, and returns those that are stored. Returns `None` if the fixture
@@ -151,24 +166,22 @@ async fn read_back(sink: &Producer<'_>, count: usize) -> Option<Vec<StoredMessag
     AssertUnwindSafe(read).catch_unwind().await.ok()?.ok()
 }
 
-/// Whether the fixture alters these payloads without the plugin. Only a fixture that implements
-/// `put` can show this.
-async fn fixture_alters(context: &Context<'_>, deliveries: &[Delivery]) -> bool {
-    let bodies = deliveries.iter().filter(|it| it.fits != Fits::No);
-    let messages = Vec::from_iter(bodies.map(|it| StoredMessage::new(it.envelope.body().clone())));
-    let Ok(control) = context.producer().await else {
-        return false;
-    };
+/// Whether the fixture reads these payloads back unchanged, if it has stored them itself. Returns
+/// `None` if that is unknown, as it is without `Fixture::put`.
+async fn fixture_reads(context: &Context<'_>, taken: &[(&Delivery, Receipt)]) -> Option<bool> {
+    let bodies = BTreeSet::from_iter(taken.iter().map(|(it, _)| it.envelope.body().clone()));
+    let messages = Vec::from_iter(bodies.iter().cloned().map(StoredMessage::new));
+    let control = context.producer().await.ok()?;
     let put = context.fixture.put(&control.destination, &messages);
-    if !matches!(AssertUnwindSafe(put).catch_unwind().await, Ok(Ok(()))) {
-        return false;
-    }
+    AssertUnwindSafe(put).catch_unwind().await.ok()?.ok()?;
 
-    let stored = read_back(&control, messages.len())
-        .await
-        .unwrap_or_default();
-    let is_intact = |put: &StoredMessage| stored.iter().any(|it| it.body == put.body);
-    !messages.iter().all(is_intact)
+    let stored = read_back(&control, messages.len()).await?;
+    let read = BTreeSet::from_iter(stored.into_iter().map(|it| it.body));
+    match read.is_subset(&bodies) {
+        // The broker may have dropped some as duplicates, because they have no id.
+        true => (read == bodies).then_some(true),
+        false => Some(false),
+    }
 }
 
 /// Checks that each accepted payload is stored once, and that nothing else is stored.

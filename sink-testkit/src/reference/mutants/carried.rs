@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::message::{HeaderField, HeaderForwarding, Message, Redelivery};
+use dispatch_api::message::{Format, HeaderField, HeaderForwarding, Message, Redelivery};
 use dispatch_api::plugin::Fingerprint;
 use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, Receipt, Sink, SinkError};
 use tokio::time::timeout;
@@ -195,6 +195,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 message.body = message.body.trim_ascii().to_vec().into();
                 message.attributes.clear();
             }
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "returns Ok for a raw payload that is not text, and sends nothing",
+        "every_envelope_arrives_as_it_is",
+        "the payload of invalid UTF-8: expected 3 bytes, unchanged; observed no such message",
+        Seam::Deliver(|call| {
+            let is_text = std::str::from_utf8(call.envelope.body()).is_ok();
+            deliver_if(is_text || call.parts.config.format != Format::Raw, call)
         }),
     )
     .in_mode(Mode::Bare),

@@ -134,16 +134,18 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
             sleep(TICK / 2).await;
         }
 
-        let mut bytes = Sent {
-            total: 0,
-            before_timeout: 0,
+        let sample = |earlier: usize| {
+            let total = sent();
+            let is_in_time = Instant::now() < first_timeout;
+            Sent {
+                total,
+                before_timeout: if is_in_time { total } else { earlier },
+            }
         };
+        let mut bytes = sample(0);
         for _ in 0..10 {
             sleep(client.context.profile.margin() / 15).await;
-            bytes.total = sent();
-            if Instant::now() < first_timeout {
-                bytes.before_timeout = bytes.total;
-            }
+            bytes = sample(bytes.before_timeout);
             if bytes.total >= enough {
                 break;
             }
