@@ -2,31 +2,30 @@
 
 use std::num::NonZeroUsize;
 
-use bytes::Bytes;
 use dispatch_api::message::{Content, HeaderField, Message, Redelivery};
 use dispatch_api::{Envelope, Receipt};
-use futures_util::future::join_all;
 
-use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
-use super::helpers::check_refused;
+use super::comparison::{check_metadata, check_receipt, deliver_each, expected};
+use super::envelopes::{Delivery, ascii_deliveries, claimed, non_ascii_deliveries};
+use super::helpers::{check_bytes, check_refused};
+use super::options::allowed_limit;
+use super::raw;
 use super::sequel::Bystander;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, INLINE_MAX};
 use crate::conformance::producer::{Producer, failed, succeeded};
-use crate::conformance::{
-    Capability, Case, Checked, Clock, Failure, StoredMessage, check, check_eq,
-};
+use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, check, check_eq};
 
 pub(super) const CASES: &[Case] = &[
     case!(
         every_envelope_arrives_as_it_is,
-        "body, headers, fields, metadata, key and receipt match the envelope; an envelope that \
-         cannot be carried fails alone"
+        "body, headers, fields, metadata, key and receipt match the envelope, in each format; an \
+         envelope that cannot be carried fails alone"
     ),
     case!(
         text_of_every_script_arrives_as_it_is,
-        "non-ASCII text arrives unchanged and causes no panic"
+        "non-ASCII text arrives unchanged in each format, and causes no panic"
     ),
     case!(
         a_message_counts_as_the_destination_counts_it,
@@ -43,11 +42,13 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 async fn every_envelope_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &ascii_deliveries(context)).await
+    all_arrive(context, &ascii_deliveries(context)).await?;
+    raw::all_arrive(context, raw::payload_deliveries).await
 }
 
 async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &non_ascii_deliveries(context)).await
+    all_arrive(context, &non_ascii_deliveries(context)).await?;
+    raw::all_arrive(context, raw::script_deliveries).await
 }
 
 /// Delivers the envelopes concurrently to a new destination, and compares each with its stored
@@ -58,27 +59,8 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
         sink = sink.with_option("inline_max_bytes", INLINE_MAX)?;
     }
 
-    // All at once, they could use up the sink's timeout on a busy machine.
-    let at_once = match context.profile.clock {
-        Clock::Paused => usize::MAX,
-        Clock::Real => 25,
-    };
-    let mut answers = Vec::new();
-    for wave in deliveries.chunks(at_once) {
-        let running = wave.iter().map(|it| sink.deliver_in(&it.envelope, &it.ctx));
-        answers.extend(context.ended("the results", join_all(running)).await?);
-    }
-
-    let mut taken = Vec::new();
-    for (delivery, answer) in deliveries.iter().zip(answers) {
-        let step = format!("deliver {}", delivery.label);
-        if delivery.fits == Fits::Yes || (delivery.fits == Fits::Perhaps && answer.is_ok()) {
-            taken.push((delivery, succeeded(&step, answer)?));
-        } else {
-            check_refused(&step, &failed(&step, answer)?)?;
-        }
-    }
-    all_stored(context, &sink, &taken).await
+    let taken = deliver_each(context, &sink, deliveries).await?;
+    sink.traced(all_stored(context, &sink, &taken).await).await
 }
 
 /// Checks that every accepted delivery is stored correctly, and that nothing else is stored.
@@ -91,7 +73,7 @@ async fn all_stored(
     let _ = sink.wait_for(taken.len()).await;
     let stored = sink.stored().await?;
     // Decode each message only once, because decoding dominates the cost of the search.
-    let decoded = Vec::from_iter(stored.iter().map(StoredMessage::message));
+    let decoded = Vec::from_iter(stored.iter().map(StoredMessage::decoded));
 
     for (delivery, receipt) in taken {
         let message = if context.profile.carries_own_bodies {
@@ -121,14 +103,12 @@ async fn all_stored(
 fn find<'s>(
     delivery: &Delivery,
     stored: &'s [StoredMessage],
-    decoded: &[Result<Message<'_>, String>],
+    decoded: &[Checked<Message<'_>>],
 ) -> Checked<&'s StoredMessage> {
     let id = delivery.envelope.id().to_string();
     let copy = delivery.ctx.redelivery().map(Redelivery::to_attribute);
     for (candidate, message) in stored.iter().zip(decoded) {
-        let message = message.as_ref().map_err(|error| {
-            Failure::new("stored messages", "only messages of the wire format", error)
-        })?;
+        let message = message.as_ref().map_err(Failure::clone)?;
         if message.id == id
             && message.replay_id.as_deref() == delivery.ctx.replay_id()
             && candidate.attribute(Redelivery::ATTRIBUTE) == copy.as_deref()
@@ -137,16 +117,28 @@ fn find<'s>(
         }
     }
     let expected = "a stored message with the delivery's id, replay id and redelivery attribute";
-    Err(Failure::new(&delivery.label, expected, "no such message"))
+    Err(Failure::new(&delivery.label, expected, "no such message").about(&id))
 }
 
 /// Finds the stored message of a delivery by its body, for a profile with `carries_own_bodies`.
 fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'s StoredMessage> {
     let envelope = &delivery.envelope;
     let should = StoredMessage::of_hook(envelope.id(), envelope.body().clone());
-    let found = stored.iter().find(|message| message.body == should.body);
+    if let Some(found) = stored.iter().find(|message| message.body == should.body) {
+        return Ok(found);
+    }
+
+    let id = envelope.id().to_string();
+    let mut messages = stored.iter().flat_map(StoredMessage::message);
+    if let Some(Content::Inline(body)) = messages.find(|it| it.id == id).map(|it| it.content) {
+        check_bytes(
+            &format!("the body of {}", delivery.label),
+            envelope.body(),
+            &body,
+        )?;
+    }
     let expected = "a stored message with the envelope's id and whole body";
-    found.ok_or_else(|| Failure::new(&delivery.label, expected, "no such message"))
+    Err(Failure::new(&delivery.label, expected, "no such message").about(&id))
 }
 
 /// Compares a stored message with the expected one. The decoded fields are compared before the
@@ -160,9 +152,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
     } = delivery;
     let inline_max = NonZeroUsize::new(INLINE_MAX).expect("INLINE_MAX is not zero");
     let should = Message::for_delivery(envelope, ctx, inline_max);
-    let is = stored
-        .message()
-        .map_err(|error| Failure::new(label, "a message", error))?;
+    let is = stored.decoded()?;
 
     let step = format!("the body of {label}");
     match (&should.content, &is.content) {
@@ -187,39 +177,9 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         check(is_equal, &step, "it arrives unchanged", "another value")?;
     }
 
-    let mut should = expected(context, &should);
-    let refuses_controls = context.profile.has(Capability::RefusesControlCharacters);
-    if refuses_controls || context.profile.has(Capability::OmitsInvalidEventId) {
-        should.attributes.retain(|(name, value)| {
-            let is_forbidden = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
-            let must_omit = refuses_controls && value.iter().any(is_forbidden);
-            let has_omitted =
-                value.iter().any(u8::is_ascii_control) && stored.attribute(name).is_none();
-            !(Message::may_omit(name) && (must_omit || has_omitted))
-        });
-    }
-
     let step = format!("the message of {label}");
-    check_bytes(&step, &should.body, &stored.body)?;
-    check_attributes(label, &should.attributes, &stored.attributes)?;
-    let key = match context.profile.has(Capability::Key) {
-        true => (context.profile.key).key(envelope.tenant_id(), envelope.source_id()),
-        false => None,
-    };
-    check_eq(&format!("the key of {label}"), &key, &stored.key)
-}
-
-/// Returns the body and attributes that a destination must store for this message.
-fn expected(context: &Context<'_>, message: &Message<'_>) -> StoredMessage {
-    let carries_empty = context.profile.carries_empty_attributes;
-    let mut stored = StoredMessage::new(message.encode());
-    stored.attributes = message
-        .attributes()
-        .into_iter()
-        .filter(|(_, value)| carries_empty || !value.is_empty())
-        .map(|(name, value)| (name.to_owned(), Bytes::from(value.into_owned())))
-        .collect();
-    stored
+    check_bytes(&step, should.encode().as_bytes(), &stored.body)?;
+    check_metadata(context, delivery, &should, stored)
 }
 
 fn form(content: &Content) -> &'static str {
@@ -227,50 +187,6 @@ fn form(content: &Content) -> &'static str {
         Content::Inline(_) => "inside the message",
         Content::Claim(_) => "a claim-check reference",
     }
-}
-
-/// Compares two byte strings. A failure reports the offset of the first difference, but no content.
-fn check_bytes(step: &str, should: &[u8], is: &[u8]) -> Checked {
-    let differs = should.iter().zip(is).position(|(a, b)| a != b);
-    let place = differs.unwrap_or_else(|| should.len().min(is.len()));
-    let expected = format!("{} bytes, unchanged", should.len());
-    let observed = format!("{} bytes, of which byte {place} differs", is.len());
-    check(should == is, step, expected, observed)
-}
-
-/// Checks that the stored attributes are exactly those of the wire format, each present once.
-fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Bytes)]) -> Checked {
-    let names = |pairs: &[(String, Bytes)]| {
-        let mut names: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
-        names.sort_unstable();
-        names
-    };
-    let step = format!("the names of the metadata of {label}");
-    check_eq(&step, &names(should), &names(is))?;
-    for (name, value) in should {
-        let stored = is.iter().find(|(known, _)| known == name);
-        let stored = stored.map_or(&b""[..], |(_, value)| value);
-        check_bytes(&format!("the metadata {name} of {label}"), value, stored)?;
-    }
-    Ok(())
-}
-
-/// Checks that the receipt identifies the stored message, or is empty if the profile declares no
-/// receipts.
-fn check_receipt(
-    context: &Context<'_>,
-    label: &str,
-    stored: &StoredMessage,
-    receipt: &Receipt,
-) -> Checked {
-    let step = format!("the receipt of {label}");
-    if !context.profile.has(Capability::Receipt) {
-        return check_eq(&step, &Receipt::new(), receipt);
-    }
-    let names_it = receipt.provider_id.is_some() || receipt.sequence.is_some();
-    check(names_it, &step, "a provider id or a sequence", "neither")?;
-    check_eq(&step, &stored.provider_id, &receipt.provider_id)?;
-    check_eq(&step, &stored.sequence, &receipt.sequence)
 }
 
 /// Returns the size of this envelope's message on a first attempt, as the destination counts it.
@@ -294,18 +210,22 @@ pub(super) fn padded(
     envelope: Envelope,
     bytes: usize,
 ) -> Envelope {
-    let fill = |bytes| [HeaderField::new("X-Fill", "x".repeat(bytes))];
-    let bare = counted(context, sink, &envelope.clone().with_headers(fill(0)));
-    envelope.with_headers(fill(bytes.saturating_sub(bare)))
+    let headers = envelope.headers().to_vec();
+    let filled = |bytes| {
+        let fill = HeaderField::new("X-Fill", "x".repeat(bytes));
+        headers.iter().cloned().chain([fill])
+    };
+    let bare = counted(context, sink, &envelope.clone().with_headers(filled(0)));
+    envelope.with_headers(filled(bytes.saturating_sub(bare)))
 }
 
 async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) -> Checked {
-    const LIMIT: usize = 3_000;
+    let limit = allowed_limit(context, 3_000);
     let sink = context.producer().await?;
     // `inline_max_bytes` is left unset: its default must be low enough that a body over the message
     // limit is sent by reference.
-    let small = sink.with_option("max_message_bytes", LIMIT)?;
-    let claimed_body = context.envelope_of(vec![b'x'; LIMIT + 1]);
+    let small = sink.with_option("max_message_bytes", limit)?;
+    let claimed_body = context.envelope_of(vec![b'x'; limit + 1]);
     let ctx = claimed(context, CLAIM);
     let answer = small.deliver_in(&claimed_body, &ctx).await;
     succeeded("a claimed body larger than any message", answer)?;
@@ -313,7 +233,7 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
     small
         .in_each_context(async |sink| {
             let [exact, over] =
-                [LIMIT, LIMIT + 1].map(|bytes| padded(context, sink, sink.envelope(), bytes));
+                [limit, limit + 1].map(|bytes| padded(context, sink, sink.envelope(), bytes));
             succeeded("exactly the limit", sink.deliver(&exact).await)?;
             let step = "one byte over the limit";
             check_refused(step, &failed(step, sink.deliver(&over).await)?)
@@ -334,8 +254,10 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         ("characters of several bytes", &|| with("\u{20ac}")),
     ];
 
+    // Each message must be larger than the lowest limit that the sink accepts.
+    let min_size = allowed_limit(context, 0) + 1;
     for (label, make) in make {
-        let (taken, refused) = (make(), make());
+        let [taken, refused] = [make(), make()].map(|it| padded(context, &sink, it, min_size));
         let size = counted(context, &sink, &taken);
         let roomy = sink.with_option("max_message_bytes", size)?;
         let step = format!("deliver exactly the limit, {label}");
@@ -355,8 +277,8 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         )?;
     }
 
-    if let Some(limit) = sink.sink.guarantees().max_message_bytes {
-        let largest = of_size(context, &sink, limit);
+    if let Some(promised) = sink.sink.guarantees().max_message_bytes {
+        let largest = of_size(context, &sink, promised);
         succeeded("the largest promised message", sink.deliver(&largest).await)?;
     }
     sink.all_once().await

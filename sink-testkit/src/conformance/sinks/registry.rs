@@ -10,6 +10,7 @@ use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
+use super::options::allowed_limit;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::succeeded;
@@ -144,7 +145,12 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
         true => ConcurrencyLimit::SelfLimited,
         false => ConcurrencyLimit::HostLimited,
     };
-    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit())?;
+    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit()).map_err(|failure| {
+        match bounds_itself {
+            true => failure,
+            false => failure.unless_declared("Capability::Ceilings or Capability::OwnBounds"),
+        }
+    })?;
 
     if profile.carries_own_bodies {
         // Such a sink sends every body inline, and never uses a claim check.
@@ -155,9 +161,10 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     let mut options = producer.options();
     options["inline_max_bytes"] = 333.into();
     if profile.has(Capability::MessageLimit) {
-        options["max_message_bytes"] = 5_000.into();
+        let limit = allowed_limit(context, 5_000);
+        options["max_message_bytes"] = limit.into();
         let reported = context.built(&options)?.sink.guarantees().max_message_bytes;
-        check_eq("max_message_bytes", &Some(5_000), &reported)?;
+        check_eq("max_message_bytes", &Some(limit), &reported)?;
     }
     let reported = context.built(&options)?.sink.inline_max_bytes();
     check_eq("inline_max_bytes", &Some(333), &reported.map(usize::from))
@@ -170,7 +177,8 @@ async fn the_description_names_the_destination(context: &Context<'_>) -> Checked
     check_eq(step, &description, &sink.another()?.sink.describe())?;
 
     if !context.profile.has(Capability::Description) {
-        return check_eq("an undeclared description", &None, &description);
+        return check_eq("an undeclared description", &None, &description)
+            .map_err(|failure| failure.unless_declared("Capability::Description"));
     }
     let Some(description) = description else {
         return check(false, "describe", "a description", "none");

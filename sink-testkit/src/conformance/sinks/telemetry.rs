@@ -113,10 +113,11 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
     if !context.profile.has(Capability::Telemetry) {
         let is_counted = series.iter().any(|series| series.starts_with("messaging_"));
         let seen = "a metric whose name starts with `messaging_`";
-        check(!is_counted, "undeclared metrics", "none", seen)?;
+        let advised = |failure: Failure| failure.unless_declared("Capability::Telemetry");
+        check(!is_counted, "undeclared metrics", "none", seen).map_err(advised)?;
         let is_traced = text.contains("messaging.");
         let seen = "a field whose name contains `messaging.`";
-        return check(!is_traced, "undeclared spans", "none", seen);
+        return check(!is_traced, "undeclared spans", "none", seen).map_err(advised);
     }
 
     check(after_one > 0, "series", "some", "none")?;
@@ -201,6 +202,7 @@ impl Recorder for PanickingRecorder {
 
 async fn a_broken_recorder_changes_no_answer(context: &Context<'_>) -> Checked {
     let destination = context.destination().await?;
+    let missing = context.missing().await?;
     let recorder = PanickingRecorder::default();
     {
         let _metrics = metrics::set_default_local_recorder(&recorder);
@@ -209,8 +211,8 @@ async fn a_broken_recorder_changes_no_answer(context: &Context<'_>) -> Checked {
         for answer in sink.deliver_all(&few(context)).await {
             succeeded("deliver", answer)?;
         }
-        if context.profile.has(Capability::Durable) {
-            let nowhere = context.producer_to(context.fixture.missing())?;
+        if let Some(missing) = missing.filter(|_| context.profile.has(Capability::Durable)) {
+            let nowhere = context.producer_to(missing)?;
             let error = nowhere.deliver_err(&context.envelope()).await?;
             check_error("a failure", ErrorClass::Config, Outcome::NotStored, &error)?;
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::message::{HeaderField, HeaderForwarding, Message, Redelivery};
+use dispatch_api::message::{Format, HeaderField, HeaderForwarding, Message, Redelivery};
 use dispatch_api::plugin::Fingerprint;
 use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, Receipt, Sink, SinkError};
 use tokio::time::timeout;
@@ -65,9 +65,29 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "sends every message to the destination of the host's first sink",
         "a_message_goes_to_its_own_destination",
-        "phantom",
+        "misrouted: expected the message",
         Seam::Shared(|_| "one for all".to_owned()),
     ),
+    Mutant::new(
+        "sends every message to the broker's default destination",
+        "what_is_delivered_is_read_back",
+        "at hooks; observed it at default",
+        Seam::Build(|options, services, honest| {
+            let broker = &world(services)?.broker;
+            broker.create("default", QueueKind::Plain, Alphabet::Any, MAX_BYTES);
+            let mut options = options.clone();
+            options["destination"] = "default".into();
+            honest(&options)
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "truncates a message to 1,024 bytes",
+        "every_envelope_arrives_as_it_is",
+        "observed a body of 1024 bytes",
+        Seam::Entry(|message| message.body.truncate(1_024)),
+    )
+    .in_mode(Mode::Bare),
     Mutant::new(
         "sends a large body inline although it is in the claim check",
         "a_large_body_goes_to_the_claim_check_once",
@@ -157,6 +177,44 @@ pub(super) const MUTANTS: &[Mutant] = &[
             })
         }),
     ),
+    Mutant::new(
+        "treats a raw payload as text",
+        "every_envelope_arrives_as_it_is",
+        "format = \"raw\": the payload of invalid UTF-8: expected 3 bytes, unchanged; observed 9",
+        Seam::Entry(|message| {
+            message.body = String::from_utf8_lossy(&message.body).into_owned().into();
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "trims a raw payload, and sends it without attributes",
+        "every_envelope_arrives_as_it_is",
+        "no such message, but unknown ones of",
+        Seam::Entry(|message| {
+            if message.message().is_err() {
+                message.body = message.body.trim_ascii().to_vec().into();
+                message.attributes.clear();
+            }
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "returns Ok for a raw payload that is not text, and sends nothing",
+        "every_envelope_arrives_as_it_is",
+        "the payload of invalid UTF-8: expected 3 bytes, unchanged; observed no such message",
+        Seam::Deliver(|call| {
+            let is_text = std::str::from_utf8(call.envelope.body()).is_ok();
+            deliver_if(is_text || call.parts.config.format != Format::Raw, call)
+        }),
+    )
+    .in_mode(Mode::Bare),
+    Mutant::new(
+        "leaves it to the broker to reject a raw payload",
+        "every_envelope_arrives_as_it_is",
+        "requests for the rejection of an empty body: expected 0; observed 1",
+        Seam::Config(|config| config.mode = Mode::PlainSingle),
+    )
+    .in_mode(Mode::TextOnly),
     Mutant::new(
         "parses and re-encodes a JSON body",
         "every_envelope_arrives_as_it_is",
@@ -267,7 +325,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "sets a key although it declares none",
         "every_envelope_arrives_as_it_is",
-        "the key of an empty body: expected None",
+        "declare Capability::Key",
         Seam::Entry(|entry| entry.key = Some("harbor".to_owned())),
     )
     .in_mode(Mode::PlainSingle),
@@ -284,7 +342,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "returns receipts although it declares none",
         "every_envelope_arrives_as_it_is",
-        "the receipt of an empty body: expected Receipt { provider_id: None",
+        "declare Capability::Receipt",
         Seam::Answer(|_, answer| answer.map(|receipt| receipt.with_provider_id("made up"))),
     )
     .in_mode(Mode::Bare),
@@ -331,6 +389,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "the rejection: expected \"permanent\"",
         Seam::Class("MessageTooLarge", ErrorClass::Transient),
     ),
+    Mutant::new(
+        "classifies the broker's size rejection as transient, but not its own",
+        "a_message_too_large_is_refused_alone",
+        "with max_message_bytes raised: expected \"permanent\"; observed \"transient\"",
+        Seam::Reply(|_, replied| match replied {
+            Err(refusal) if refusal.code == "MessageTooLarge" => {
+                "Internal".clone_into(&mut refusal.code);
+            }
+            _ => {}
+        }),
+    )
+    .in_mode(Mode::Bare),
     Mutant::new(
         "sends more attributes than it declares",
         "every_envelope_arrives_as_it_is",

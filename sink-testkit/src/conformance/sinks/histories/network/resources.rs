@@ -134,16 +134,18 @@ pub(super) async fn bytes_in_flight(client: &Client<'_>, enough: usize) -> Check
             sleep(TICK / 2).await;
         }
 
-        let mut bytes = Sent {
-            total: 0,
-            before_timeout: 0,
+        let sample = |earlier: usize| {
+            let total = sent();
+            let is_in_time = Instant::now() < first_timeout;
+            Sent {
+                total,
+                before_timeout: if is_in_time { total } else { earlier },
+            }
         };
+        let mut bytes = sample(0);
         for _ in 0..10 {
             sleep(client.context.profile.margin() / 15).await;
-            bytes.total = sent();
-            if Instant::now() < first_timeout {
-                bytes.before_timeout = bytes.total;
-            }
+            bytes = sample(bytes.before_timeout);
             if bytes.total >= enough {
                 break;
             }
@@ -299,8 +301,9 @@ async fn keep_delivering(client: &Client<'_>) -> Checked {
 pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Checked {
     let client = Client::connect(context, Timeout::Long).await?;
     let mut rejected = refused_credentials(context, &client.destination)?;
-    let missing = context.fixture.options(&context.fixture.missing());
-    rejected.push(("a missing destination", missing));
+    if let Some(missing) = context.missing().await? {
+        rejected.push(("a missing destination", context.fixture.options(&missing)));
+    }
     let limit = client.proxy.traffic().open + SLACK;
 
     // Each sink makes one delivery, so that even a client with a single connection leaks one
