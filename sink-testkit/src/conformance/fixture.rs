@@ -99,6 +99,9 @@ pub trait Fixture: Send + Sync {
     async fn create(&self, name: &str) -> Result<Destination, FixtureError>;
 
     /// Returns a destination that has a valid name but does not exist.
+    ///
+    /// If the broker has every destination on demand, also list this one in
+    /// [`Fixture::destinations`].
     fn missing(&self) -> Destination;
 
     /// Returns all messages that the destination has accepted so far, in its order.

@@ -16,6 +16,8 @@
 //! - After a failed check, a rejection or a denial, the same call must fail in the same way, and
 //!   the host's other sinks must still deliver.
 //! - If a fixture's fault has no visible effect, the case passes, but its rule is not proved.
+//! - On a real clock, a case that only misses a time limit has three attempts. A wrong result is
+//!   never repeated.
 //! - A case that does not apply is counted in the summary. A minimum number of cases must run.
 //!
 //! The sinks of a case share one `HostServices` pool, as they do in a host, except during transport
@@ -38,6 +40,9 @@
 //! | `Not proved by this fixture`, `Not proved in histories` | Implement and declare the listed methods, faults and capabilities, as the next section describes. |
 //! | `Not proved, because a check did not run` | The case passed, but a fault never reached the sink, or the named declaration excludes a check. Remove `Profile::recovery` or `fault_timeout` if the client does not need it. |
 //! | `a fault that was not seen to hit (Fixture::…)` | Check that the method has its effect. The suite sees a restart or a closed connection only if the plugin returns an error, or reconnects through `Fixture::proxy`. |
+//! | `misrouted` | The message is at another destination. Check the state that sinks share, or that a reconnection resets. |
+//! | `Passed only when repeated` | The machine was busy, or the plugin is sometimes slow. Run the case on an idle machine. |
+//! | `raw payloads`, `binary payloads (Fixture::stored did not return them)` | Return every body as bytes, without decoding it. |
 //! | `a message with every byte value (Fixture::put rejects it)` | Do nothing if the broker stores only text. Otherwise make `put` and `stored` preserve every byte. |
 //! | `recovery within 500ms` | Even a new sink needed longer to connect and deliver. Raise `Profile::fault_timeout`. |
 //! | `NOT tested for lost messages` | The fixture has none of the methods that expose lost messages. Implement those that the next line names. They are short, and find the most serious bugs. |
