@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use async_nats::jetstream::{self, stream};
@@ -32,11 +33,7 @@ impl NatsServer {
     /// Returns `None` if the server exits before it is ready.
     fn try_start(program: &Path, configuration: &str) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
-        let port = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
+        let port = free_port();
         let text = format!(
             "listen: \"127.0.0.1:{port}\"\nserver_name: \"{}\"\n\
              jetstream {{ store_dir: \"{}\" }}\n{configuration}\n",
@@ -176,6 +173,19 @@ impl Drop for NatsServer {
 )]
 fn pause() {
     std::thread::sleep(Duration::from_millis(50));
+}
+
+/// Returns a free port below those that the system assigns, so that no other socket gets it while
+/// its server restarts.
+fn free_port() -> u16 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+
+    // Concurrent test programs start far apart.
+    let start = std::process::id().wrapping_mul(997);
+    let next = || start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000;
+    let mut ports = std::iter::repeat_with(|| 10_000 + u16::try_from(next()).unwrap());
+    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    ports.find(is_free).unwrap()
 }
 
 pub(crate) fn find_program() -> Option<PathBuf> {
