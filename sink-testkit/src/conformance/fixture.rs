@@ -106,8 +106,8 @@ pub trait Fixture: Send + Sync {
 
     /// Returns all messages that the destination has accepted so far, in its order.
     ///
-    /// It must read them without using the plugin and without removing them. A missing destination
-    /// has no messages.
+    /// It must read them without using the plugin and without removing them. Each body must be
+    /// exactly the stored bytes, which need not be text. A missing destination has no messages.
     async fn stored(&self, destination: &Destination) -> Result<Vec<StoredMessage>, FixtureError>;
 
     /// Returns the names of all existing destinations, so that the suite can detect one that the

@@ -16,8 +16,9 @@
 //! - After a failed check, a rejection or a denial, the same call must fail in the same way, and
 //!   the host's other sinks must still deliver.
 //! - If a fixture's fault has no visible effect, the case passes, but its rule is not proved.
-//! - On a real clock, a case that only misses a time limit has three attempts. A wrong result is
-//!   never repeated.
+//! - On a real clock, a case has three attempts if a busy machine can explain its failure, such as a
+//!   missed time limit or an expired lease. The summary lists each repeat. A lost or corrupt message
+//!   fails at once.
 //! - A case that does not apply is counted in the summary. A minimum number of cases must run.
 //!
 //! The sinks of a case share one `HostServices` pool, as they do in a host, except during transport
@@ -42,11 +43,11 @@
 //! | `a fault that was not seen to hit (Fixture::…)` | Check that the method has its effect. The suite sees a restart or a closed connection only if the plugin returns an error, or reconnects through `Fixture::proxy`. |
 //! | `misrouted` | The message is at another destination. Check the state that sinks share, or that a reconnection resets. |
 //! | `Passed only when repeated` | The machine was busy, or the plugin is sometimes slow. Run the case on an idle machine. |
-//! | `raw payloads`, `binary payloads (Fixture::stored did not return them)` | Return every body as bytes, without decoding it. |
+//! | `raw payloads`, `binary payloads (the sink lost them, or Fixture::stored skips them)` | Make `stored` return every body as bytes, and implement `put`. With `put`, the suite can tell the two causes apart, and a loss fails the case. |
 //! | `a message with every byte value (Fixture::put rejects it)` | Do nothing if the broker stores only text. Otherwise make `put` and `stored` preserve every byte. |
 //! | `recovery within 500ms` | Even a new sink needed longer to connect and deliver. Raise `Profile::fault_timeout`. |
 //! | `NOT tested for lost messages` | The fixture has none of the methods that expose lost messages. Implement those that the next line names. They are short, and find the most serious bugs. |
-//! | `Not tested for message loss` | The suite looked for lost messages, except in the listed situations. Implement the methods that the next line names, or make them take effect. |
+//! | `Not tested for message loss` | The suite did not look for lost messages in the listed situations. Implement the methods that the next line names, or make them take effect. |
 //! | `180 of 188 transport faults reached the sink` | The client backed off for longer than the suite waits. Shorten its backoff in the fixture's options. |
 //! | `Skipped for lack of time` | The client backs off, or the machine is busy. Every transport fault was still injected once. Set `CONFORMANCE_SEED` to cover other byte offsets. |
 //! | `Not proved on this server` | These cases are listed in `Adapter::divergences`. Run them against another server. |

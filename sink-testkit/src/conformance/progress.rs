@@ -119,7 +119,14 @@ impl Progress {
     }
 
     pub(super) fn repeat_after(&self, failure: Failure) {
-        self.now().coverage.repeated_after.push(failure);
+        let coverage = &mut self.now().coverage;
+        let mut repeated_after = std::mem::take(&mut coverage.repeated_after);
+        repeated_after.push(failure);
+        // Only the last attempt counts in the summary.
+        *coverage = Coverage {
+            repeated_after,
+            ..Coverage::default()
+        };
     }
 
     pub(super) fn coverage(&self) -> Coverage {

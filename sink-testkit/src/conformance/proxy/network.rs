@@ -118,10 +118,17 @@ pub(in crate::conformance) struct Traffic {
     pub(in crate::conformance) dead: usize,
     /// The number of times that a fault has slowed, stalled or broken a connection.
     pub(in crate::conformance) hits: usize,
+    /// Those of the `hits` that only slowed bytes down.
+    pub(in crate::conformance) delays: usize,
     pub(super) bytes: [usize; 2],
 }
 
 impl Traffic {
+    pub(super) const fn count_delay(&mut self) {
+        self.hits += 1;
+        self.delays += 1;
+    }
+
     /// Returns the number of bytes forwarded.
     pub(in crate::conformance) fn bytes(&self, direction: Direction) -> usize {
         self.bytes[direction as usize]

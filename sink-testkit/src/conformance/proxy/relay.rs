@@ -149,7 +149,7 @@ impl Connection {
             if let (Some(Split | Latency(_) | Drip(_)), Response) | (Some(SlowRead), Request) =
                 (fault, way)
             {
-                self.network.traffic().hits += 1;
+                self.network.traffic().count_delay();
             }
 
             let left = end - start;
@@ -174,7 +174,7 @@ impl Connection {
                 (Some(Stutter(stall, interval)), Response) => {
                     let since_stall = passed % interval;
                     if passed > 0 && since_stall == 0 {
-                        self.network.traffic().hits += 1;
+                        self.network.traffic().count_delay();
                         sleep(stall).await;
                     }
                     interval.get() - since_stall

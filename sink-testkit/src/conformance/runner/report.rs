@@ -123,7 +123,7 @@ impl Report {
         if coverage.lacked_exact_count {
             self.inexact.insert(case.to_owned());
         }
-        for failure in coverage.repeated_after {
+        for failure in coverage.repeated_after.iter().filter(|_| result.is_ok()) {
             self.repeats.push(format!("{test}: {failure}"));
         }
         if self.rules.get(case).is_none_or(|other| verdict < *other) {

@@ -82,6 +82,7 @@ const BODIES: &[(&str, &[u8])] = &[
         br#"{"Type":"Notification","Message":"{}"}"#,
     ),
     ("line ends and spaces around", b" \t a\r\nb\r \n"),
+    ("a final CR LF", b"a\r\n"),
     ("nothing but white space", b" \r\n\t"),
     ("one of two equal bodies", b"the same"),
     ("the other of two equal bodies", b"the same"),

@@ -58,8 +58,13 @@ pub(super) fn check_unknown(step: &str, error: &SinkError) -> Checked {
 pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
     let expected = "a retryable class";
-    check(class.is_retryable(), step, expected, class.as_str())
-        .map_err(|failure| failure.with_error(error))
+    check(class.is_retryable(), step, expected, class.as_str()).map_err(|failure| {
+        let failure = failure.with_error(error);
+        match error.code() {
+            "MessageTooLarge" => failure.unless_declared("Guarantees::with_max_message_bytes"),
+            _ => failure,
+        }
+    })
 }
 
 /// Compares two byte strings. A failure reports the offset of the first difference, but no content.

@@ -115,7 +115,9 @@ async fn check_all(
         }
 
         if !check_stored(context, sink, &taken, before).await? {
-            context.unchecked(format!("{kind} (Fixture::stored did not return them)"));
+            context.unchecked(format!(
+                "{kind} (the sink lost them, or Fixture::stored skips them)"
+            ));
             return Ok(());
         }
     }
@@ -209,6 +211,7 @@ fn compare(
             return Err(with_advice(not_found(&step, body.len(), taken, &stored)));
         };
         stored.swap_remove(index);
+        context.unchecked("the attributes and keys of raw payloads (none were stored)");
     }
     check_eq("messages of no accepted delivery", &0, &stored.len())
 }

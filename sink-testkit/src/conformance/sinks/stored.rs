@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::{DeliveryContext, Envelope, Sink};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink};
 use futures_util::future::join_all;
 use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
@@ -198,8 +198,13 @@ async fn exceed_the_brokers_limit(context: &Context<'_>, sink: &Producer<'_>) ->
 
     // The margin covers a broker whose limit is slightly above the sink's default.
     let large = sink.envelope_over(limit + limit / 8);
-    if let Err(error) = context.ended(STEP, sink.deliver(&large)).await? {
-        check_refused(STEP, &error)?;
+    match context.ended(STEP, sink.deliver(&large)).await? {
+        Ok(_) => {}
+        // Some brokers only close the connection, so the sink cannot know the cause.
+        Err(error) if error.outcome() == Outcome::Unknown => {
+            context.unchecked("the broker's own size limit (the sink reported an unknown outcome)");
+        }
+        Err(error) => check_refused(STEP, &error)?,
     }
 
     // The broker may have closed the connection.

@@ -156,7 +156,12 @@ async fn receive_new<'c>(
     let deadline = Instant::now() + queue.options.lease + context.profile.patience();
     let (mut new, mut redelivered) = (Deliveries::new(), None);
 
-    while new.len() < ids.len() && Instant::now() < deadline {
+    // The broker may have requeued the watched message behind the new ones.
+    let mut spare_receives = 0..usize::from(watched.is_some());
+
+    while Instant::now() < deadline
+        && (new.len() < ids.len() || redelivered.is_none() && spare_receives.next().is_some())
+    {
         let deliveries = match queue.try_receive(ids.len()).await? {
             // A consumer opens the source again after such an error.
             Err(error) if error.class() == ErrorClass::Config => {

@@ -269,12 +269,12 @@ async fn ignores_lease_option(context: &Context<'_>) -> Checked<bool> {
         options.lease = lease;
         let (queue, ids) = context.queue_with(options, 1).await?;
         let until = queue.next_is(&ids[0]).await?.received().lease().until();
-        Checked::Ok(until.map_or(Duration::ZERO, |until| {
-            until.saturating_duration_since(Instant::now())
-        }))
+        Checked::Ok(until.map(|until| until.saturating_duration_since(Instant::now())))
     };
 
     let (short, long) = (Duration::from_secs(1), context.ample_lease().lease);
-    let (of_short, of_long) = (time_left(short).await?, time_left(long).await?);
+    let (Some(of_short), Some(of_long)) = (time_left(short).await?, time_left(long).await?) else {
+        return Ok(false);
+    };
     Ok(of_long.saturating_sub(of_short) < long.saturating_sub(short) / 2)
 }

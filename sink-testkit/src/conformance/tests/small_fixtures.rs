@@ -105,8 +105,9 @@ fn run(plugin: ReferenceAdapter, traits: Traits, id: &str) -> Checked<String> {
 
 #[test]
 fn a_fixture_that_cannot_read_raw_payloads_passes_but_proves_less() {
-    const RAW: &str = "raw payloads (Fixture::stored did not return them)";
-    const BINARY: &str = "binary payloads (Fixture::stored did not return them)";
+    const RAW: &str = "raw payloads (the sink lost them, or Fixture::stored skips them)";
+    const BINARY: &str = "binary payloads (the sink lost them, or Fixture::stored skips them)";
+    const BARE: &str = "the attributes and keys of raw payloads (none were stored)";
     let decodes: Read = |it| Some(it.message().map(|_| it.clone()).map_err(FixtureError::new));
     let unwraps: Read = |it| Some(Ok(it.message().map(|_| it.clone()).unwrap()));
     let skips_others: Read = |it| it.message().is_ok().then(|| Ok(it.clone()));
@@ -122,7 +123,7 @@ fn a_fixture_that_cannot_read_raw_payloads_passes_but_proves_less() {
 
     for (read, has_put, unchecked) in [
         (SIMPLE.read, false, ""),
-        (has_no_attributes, false, ""),
+        (has_no_attributes, false, BARE),
         (decodes, false, RAW),
         (unwraps, false, RAW),
         (skips_others, false, RAW),

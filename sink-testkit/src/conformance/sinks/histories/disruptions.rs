@@ -255,8 +255,12 @@ impl Host<'_> {
 
     pub(super) async fn recreate(&self, at: Target) -> Checked {
         let (context, place, fixture) = (self.context, self.place(at), self.fixture(at));
-        self.verify(place).await?;
         let has_check = matches!(self.check(at).await?, Some(Ok(())));
+        if has_check {
+            // A check may close the sink's connections, and the deletion must meet an open one.
+            self.retry(at, || context.envelope()).await?;
+        }
+        self.verify(place).await?;
         context.delete(fixture, &place.destination).await?;
         place.was_deleted.set(true);
         place.ledger.forget_acknowledgements();

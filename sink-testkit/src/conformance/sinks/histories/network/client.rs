@@ -204,16 +204,16 @@ impl<'c> Client<'c> {
 
     /// Sleeps in ticks, so that a stall of the whole process, however long, uses up only one tick.
     ///
-    /// With a long timeout, the limit counts from the last time that a fault acted, because a sink
-    /// cannot be faster than the proxy that slows its bytes down.
+    /// With a long timeout, the limit counts from the proxy's last delay, because a sink cannot be
+    /// faster than the proxy that slows its bytes down.
     async fn expiry(&self, limit: Duration) {
-        let hits = || self.proxy.traffic().hits;
+        let delays = || self.proxy.traffic().delays;
         let mut waited = Duration::ZERO;
         while waited < limit {
-            let before = hits();
+            let before = delays();
             sleep(TICK).await;
             waited = match self.timeout {
-                Timeout::Long if hits() > before => Duration::ZERO,
+                Timeout::Long if delays() > before => Duration::ZERO,
                 _ => waited + TICK,
             };
         }

@@ -24,7 +24,7 @@ use crate::conformance::proxy::Direction::{self, Request, Response};
 use crate::conformance::proxy::TransportFault::{
     Cut, Drip, DropSyn, Latency, Limit, OnAccept, Refuse, SlowRead, Split, Stall,
 };
-use crate::conformance::{Capability, Case, Checked};
+use crate::conformance::{Capability, Case, Checked, Failure};
 
 /// A sink that is not durable may lose messages to any fault.
 const NEEDS: &[Capability] = &[Capability::Proxy, Capability::Durable];
@@ -188,6 +188,10 @@ async fn run(context: &Context<'_>, timeout: Timeout, mut steps: Vec<Step>) -> C
         baseline.check(&client).await?;
         client.verify().await
     };
-    let result = history.await;
+    let mut result = history.await;
+    // The runner repeats a case that missed a time limit, which must not hide a lost message.
+    if result.as_ref().is_err_and(Failure::is_timing) {
+        result = client.verify().await.and(result);
+    }
     result.map_err(|failure| failure.with_note(&done))
 }
