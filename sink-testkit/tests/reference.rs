@@ -35,5 +35,5 @@ impl Adapter for SelectedModes {
 }
 
 fn main() -> ExitCode {
-    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(148, 738))
+    conformance::main(SelectedModes(ReferenceAdapter::honest()), sized(149, 742))
 }

@@ -41,7 +41,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "the body of a message with line breaks: expected",
         Seam::Received(|received, _| {
             rebuilt(&received, |_, body, _| {
-                *body = body.slice_ref(body.trim_ascii())
+                *body = body.slice_ref(body.trim_ascii());
             })
         }),
     ),
