@@ -10,7 +10,7 @@ use std::time::Duration;
 use dispatch_api::message::{EnvelopeId, HeaderField};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, ErrorClass};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::early::EarlyResult;
 use super::failure::{Checked, Failure};
@@ -46,6 +46,7 @@ pub(super) struct Context<'f> {
     progress: Progress,
     /// The fixture's count of injected faults at the time when the case added its first fault rule.
     faults_before: Cell<Option<u64>>,
+    pub(super) began: Instant,
 }
 
 impl<'f> Context<'f> {
@@ -67,6 +68,7 @@ impl<'f> Context<'f> {
             errors: Errors::default(),
             progress: progress.clone(),
             faults_before: Cell::new(None),
+            began: Instant::now(),
         }
     }
 

@@ -284,20 +284,25 @@ impl Context<'_> {
         delivery: Box<dyn Delivery>,
         settlement: Settlement,
     ) -> Checked {
-        let lease = delivery.received().lease().clone();
         let Err(error) = self.settled(delivery, settlement).await? else {
             return Ok(());
         };
 
         let failure = Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string());
-        let has_expired = lease.until().is_some_and(|until| until <= Instant::now());
         match error {
-            SettleError::Lost(_) => Err(failure.timing_if(has_expired)),
+            SettleError::Lost(_) => Err(failure.timing_if(self.lease_may_have_expired())),
             SettleError::Refused(_) if settlement == Settlement::Retry => {
                 Err(self.advise(failure, Capability::Copies, "retries by publishing a copy"))
             }
             _ => Err(failure),
         }
+    }
+
+    /// Whether the case has run for long enough that a lease can have expired. A delivery's own
+    /// `Lease::until` does not tell, because the broker starts a lease before the source reads the
+    /// response.
+    fn lease_may_have_expired(&self) -> bool {
+        self.has(Capability::Lease) && self.began.elapsed() >= self.profile.lease
     }
 
     /// Settles a delivery, checks that the settlement fails, and returns the name of the error.
@@ -540,6 +545,19 @@ impl<'c> Queue<'c> {
     pub(super) async fn take(&self, count: usize) -> Checked<Deliveries> {
         let mut taken = Vec::new();
         self.take_into(&mut taken, count).await.map(|()| taken)
+    }
+
+    /// Receives one delivery for each of these ids, and returns the deliveries unsettled.
+    pub(super) async fn take_these(&self, ids: &[String]) -> Checked<Deliveries> {
+        let taken = self.take(ids.len()).await?;
+        let received = ids_of(&taken);
+
+        // A message arrives twice if its lease expires before the others have been received.
+        let has_only_duplicates = received.iter().all(|id| ids.contains(id));
+        let is_timing = has_only_duplicates && self.context.lease_may_have_expired();
+        check_same("received messages", ids, &received)
+            .map_err(|failure| failure.timing_if(is_timing))?;
+        Ok(taken)
     }
 
     /// Like [`Queue::take`], but leaves the caller the deliveries that arrived before a failure.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::profile::Clock;
-use crate::conformance::queue::{check_same, id_of, ids_of};
+use crate::conformance::queue::{id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
@@ -86,8 +86,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     };
     let lease_time = options.lease;
     let (queue, ids) = context.queue_with(options, 10).await?;
-    let deliveries = queue.take(10).await?;
-    check_same("received messages", &ids, &ids_of(&deliveries))?;
+    let deliveries = queue.take_these(&ids).await?;
 
     let (other, time) = match is_extended {
         true => (queue.another().await?, lease_time * 3),

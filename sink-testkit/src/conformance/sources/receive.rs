@@ -259,8 +259,7 @@ async fn receive_groups_each_get_all(context: &Context<'_>) -> Checked {
 
     let ids = context.put_hooks(&destination, 5).await?;
     for queue in queues {
-        let received = queue.take(ids.len()).await?;
-        check_same("received messages", &ids, &ids_of(&received))?;
+        let received = queue.take_these(&ids).await?;
         context.ack_all(received).await?;
         queue.expect_unsettled(0).await?;
         queue.close().await?;

@@ -83,8 +83,7 @@ pub(super) const CASES: &[Case] = &[
 
 async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     let (queue, ids) = context.queue_of(40).await?;
-    let received = queue.take(ids.len()).await?;
-    check_same("received messages", &ids, &ids_of(&received))?;
+    let received = queue.take_these(&ids).await?;
     let leases = received.iter().map(|delivery| delivery.received().lease());
     let leases: Vec<Lease> = leases.cloned().collect();
 
