@@ -15,6 +15,8 @@ mod brokers;
 mod client;
 mod compare;
 mod consume;
+#[cfg(feature = "nats")]
+mod headers;
 mod latency;
 mod listener;
 mod machine;

@@ -19,6 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) enum Client {
     /// The plugin, under a Sender or a Consumer
     Plugin,
+    /// The plugin, under a Consumer on a task of its own
+    Spawned,
     /// A loop of async-nats or rdkafka
     Native,
     /// The usual prefetching consumer of async-nats
@@ -28,13 +30,21 @@ pub(super) enum Client {
 impl Client {
     pub(super) fn runs_in(self, case: Case) -> bool {
         let workload = case.workload();
-        self != Self::Prefetching || workload.broker == Broker::Nats && workload.consumes()
+        match self {
+            Self::Plugin | Self::Native => true,
+            Self::Spawned => workload.handler_time == Some(Duration::ZERO),
+            Self::Prefetching => workload.broker == Broker::Nats && workload.consumes(),
+        }
     }
 
     async fn run(self, job: &Arc<Job>) -> Result<(), Failure> {
         match (self, job.workload.broker, job.workload.consumes()) {
             (Self::Plugin, _, false) => plugin::send(job).await,
             (Self::Plugin, _, true) => plugin::consume(job).await,
+            (Self::Spawned, ..) => {
+                let job = Arc::clone(job);
+                tokio::spawn(async move { plugin::consume(&job).await }).await?
+            }
             (_, Broker::Nats, false) => nats::send(job).await,
             (_, Broker::Nats, true) => nats::consume(job, self == Self::Prefetching).await,
             #[cfg(feature = "kafka")]
@@ -49,6 +59,7 @@ impl Choice for Client {
     fn title(self) -> String {
         String::from(match self {
             Self::Plugin => "Plugin",
+            Self::Spawned => "Plugin, spawned",
             Self::Native => "Native loop",
             Self::Prefetching => "Native, prefetching",
         })

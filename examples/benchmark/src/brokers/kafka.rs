@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::case::Workload;
 use super::job::{Job, OTHER_TENANT, Producer, check_count};
 use crate::Failure;
+use crate::headers::Headers;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,6 +37,7 @@ fn consumer_config(brokers: &str, group: &str) -> ClientConfig {
 struct Publisher {
     producer: FutureProducer,
     topic: String,
+    headers: Headers,
     workload: Workload,
 }
 
@@ -45,6 +47,7 @@ impl Producer for Publisher {
         let body = self.workload.body(number);
         let mut record = FutureRecord::to(&self.topic).payload(&*body);
         record.key = key.as_deref();
+        record.headers = Some(self.headers.for_kafka(""));
         let sent = self.producer.send(record, TIMEOUT).await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }
@@ -61,6 +64,7 @@ pub(super) async fn send(job: &Arc<Job>) -> Result<(), Failure> {
     job.send_all(Publisher {
         producer,
         topic,
+        headers: Headers::without_tenant(),
         workload: job.workload,
     })
     .await

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use async_nats::header::NATS_MESSAGE_ID;
-use async_nats::{Client, HeaderMap, Message};
+use async_nats::{Client, Message};
 use futures_util::StreamExt as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -14,6 +13,7 @@ use tokio::task::JoinSet;
 use super::case::Workload;
 use super::job::{Job, Producer};
 use crate::Failure;
+use crate::headers::Headers;
 
 /// The default limit of a `Sender` over the plugin.
 const MAX_SENDS: usize = 128;
@@ -23,6 +23,7 @@ const PREFETCH: usize = 200;
 struct Publisher {
     client: Client,
     subject: async_nats::Subject,
+    headers: Headers,
     slots: Semaphore,
     workload: Workload,
 }
@@ -59,11 +60,9 @@ pub(super) async fn api<T: DeserializeOwned>(
 impl Producer for Publisher {
     async fn produce(&self, number: usize) -> Result<(), Failure> {
         let _slot = self.slots.acquire().await?;
-        let mut headers = HeaderMap::new();
-        headers.insert(NATS_MESSAGE_ID, number.to_string());
         let request = self.client.request_with_headers(
             self.subject.clone(),
-            headers,
+            self.headers.for_nats(""),
             self.workload.body(number),
         );
         check(&request.await?)
@@ -74,6 +73,7 @@ pub(super) async fn send(job: &Arc<Job>) -> Result<(), Failure> {
     let publisher = Publisher {
         client: async_nats::connect(&job.addr).await?,
         subject: job.name.clone().into(),
+        headers: Headers::without_tenant(),
         slots: Semaphore::new(MAX_SENDS),
         workload: job.workload,
     };

@@ -12,6 +12,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use super::load::Producer;
 use super::plan::{Plan, SOURCE, body, tenant_id};
 use crate::Failure;
+use crate::headers::Headers;
 
 const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The mock discards its wake-ups just after it has completed a command. A command that follows at
@@ -20,6 +21,7 @@ const COMMAND_PAUSE: Duration = Duration::from_micros(100);
 
 pub(super) struct Plain {
     producer: FutureProducer,
+    headers: Headers,
     body: String,
 }
 
@@ -31,6 +33,7 @@ impl Plain {
             .create()?;
         Ok(Self {
             producer,
+            headers: Headers::with_tenant(SOURCE),
             body: body(),
         })
     }
@@ -42,6 +45,7 @@ impl Producer for Plain {
         // The plugin's default key, so that both use the same partitions.
         let key = format!("{topic}/{SOURCE}");
         let record = FutureRecord::to(&topic).key(&key).payload(&self.body);
+        let record = record.headers(self.headers.for_kafka(&topic));
         let sent = self.producer.send(record, Timeout::Never).await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }

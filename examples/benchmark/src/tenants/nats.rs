@@ -1,16 +1,16 @@
 //! The plain NATS client, with one connection for each user.
 
-use async_nats::header::NATS_MESSAGE_ID;
-use async_nats::{Client, ConnectOptions, HeaderMap};
+use async_nats::{Client, ConnectOptions};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::case::Case;
 use super::load::Producer;
-use super::plan::{Plan, body, tenant_id};
+use super::plan::{Plan, SOURCE, body, tenant_id};
 use crate::Failure;
 use crate::brokers::nats::check;
 use crate::brokers::nats_server::PASSWORD;
+use crate::headers::Headers;
 
 pub(super) const STREAM: &str = "orders";
 
@@ -30,6 +30,7 @@ pub(super) struct Plain {
     addr: String,
     /// By user. Each connects with its first send, as a sink does.
     connections: Vec<OnceCell<Client>>,
+    headers: Headers,
     body: Bytes,
 }
 
@@ -38,6 +39,7 @@ impl Plain {
         Self {
             addr: addr.to_owned(),
             connections: (0..users).map(|_| OnceCell::new()).collect(),
+            headers: Headers::with_tenant(SOURCE),
             body: body().into(),
         }
     }
@@ -53,9 +55,8 @@ impl Producer for Plain {
         };
         let client = self.connections[user].get_or_try_init(connect).await?;
 
-        let mut headers = HeaderMap::new();
-        headers.insert(NATS_MESSAGE_ID, fastrand::u128(..).to_string());
-        let subject = subject(&tenant_id(tenant));
+        let id = tenant_id(tenant);
+        let (subject, headers) = (subject(&id), self.headers.for_nats(&id));
         let request = client.request_with_headers(subject, headers, self.body.clone());
         check(&request.await?)
     }

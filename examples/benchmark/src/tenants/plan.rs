@@ -41,6 +41,9 @@ pub(super) struct Settings {
     /// The total number of callers; default: 256, or one per tenant with `--load each`
     #[arg(long)]
     callers: Option<NonZeroUsize>,
+    /// The key `concurrency` of each sink; default: the plugin's own
+    #[arg(long)]
+    pub(super) concurrency: Option<NonZeroUsize>,
     /// The concurrency of each Consumer; default: the Consumer's own
     #[arg(long)]
     pub(super) handlers: Option<NonZeroUsize>,

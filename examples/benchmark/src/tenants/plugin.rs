@@ -33,7 +33,11 @@ impl Sinks {
     pub(super) fn new(case: Case, addr: &str, plan: Plan) -> Result<Self, Failure> {
         let (registry, services) = (Registry::linked()?, HostServices::for_application());
         let sink = |name: &str, id: &str| {
-            NamedSink::from_table(name, &options(case, addr, id), &registry, &services)
+            let mut options = options(case, addr, id);
+            if let Some(concurrency) = plan.settings.concurrency {
+                options["concurrency"] = json!(concurrency);
+            }
+            NamedSink::from_table(name, &options, &registry, &services)
         };
 
         let mut table = RouteTable::new();
