@@ -1,5 +1,5 @@
-//! Counts the allocations and the memory of `SqsQueue::send`. These tests have their own program,
-//! because they replace its allocator. Pass `--nocapture` to see the figures.
+//! Counts the allocations and the memory of a send. These tests have their own program, because
+//! they replace its allocator. Pass `--nocapture` to see the figures.
 //!
 //! Only the test's thread is counted. It runs the HTTP client, but not the server.
 
@@ -9,13 +9,17 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use allocation_counter::measure;
-use dispatch_api::plugin::HostServices;
+use async_trait::async_trait;
+use dispatch_api::plugin::{BuiltSink, DrainReport, Guarantees, HostServices};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
+use dispatch_api::{DeliveryContext, Envelope, Receipt, Sender, Sink, SinkError};
 use futures_util::future::poll_immediate;
 use sink_sqs::{Outgoing, QueueOptions, SqsQueue};
 use sink_testkit::sqs::SqsServer;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, unconstrained};
+use tokio::time::Instant;
 
 fn with_queue(test: impl FnOnce(&Runtime, SqsQueue)) {
     let background = Runtime::new().unwrap();
@@ -95,4 +99,50 @@ fn a_waiting_send_takes_at_most_3_kb_and_returns_it_when_dropped() {
         println!("{left} bytes per dropped send");
         assert!(left <= 100);
     });
+}
+
+#[derive(Debug)]
+struct Discard;
+
+#[async_trait]
+impl Sink for Discard {
+    async fn deliver(&self, _: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
+        Ok(Receipt::new())
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::new(false)
+    }
+
+    async fn drain(&self, _: Instant) -> DrainReport {
+        DrainReport::default()
+    }
+}
+
+/// With one caller, no two sends share their tenant's state, so this is the most expensive case.
+#[test]
+fn a_routed_send_to_a_sink_that_does_nothing_makes_at_most_16_allocations() {
+    const SENDS: u64 = 1_000;
+
+    let sink = |name: &str| NamedSink::new(name, BuiltSink::new(Arc::new(Discard)));
+    let table = RouteTable::new()
+        .with_source("shop", [sink("shared")], Default::default())
+        .with_tenant("acme", [sink("own")]);
+    let sender = Sender::for_routes(TenantRoutes::new(table), "shop");
+    let runtime = Builder::new_current_thread().enable_time().build().unwrap();
+
+    let send_all = async |sends| {
+        for tenant in ["acme", "globex"].into_iter().cycle().take(sends as usize) {
+            let message = Outgoing::bytes(&[b'x'; 256][..]).tenant(tenant);
+            sender.send(message).await.unwrap();
+        }
+    };
+    runtime.block_on(send_all(2));
+
+    let count = measure(|| runtime.block_on(send_all(SENDS))).count_total;
+    println!(
+        "{:.1} allocations per routed send",
+        count as f64 / SENDS as f64
+    );
+    assert!(count <= 16 * SENDS);
 }

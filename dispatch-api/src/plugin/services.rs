@@ -515,7 +515,7 @@ pub struct Pool {
     entries: Mutex<foldhash::HashMap<TypeId, PoolEntries>>,
 }
 
-type PoolEntries = HashMap<String, Weak<dyn Any + Send + Sync>>;
+type PoolEntries = foldhash::HashMap<String, Weak<dyn Any + Send + Sync>>;
 
 impl Pool {
     /// Returns the entry with this type and key, and creates it with `make` if it does not exist.
@@ -536,13 +536,20 @@ impl Pool {
         // A poisoned lock is safe to use, because a panic in `make` leaves the map unchanged.
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let entries = entries.entry(TypeId::of::<T>()).or_default();
-        if let Some(shared) = entries.get(key).and_then(Weak::upgrade)
+        let entry = entries.get_mut(key);
+        if let Some(shared) = entry.as_deref().and_then(Weak::upgrade)
             && let Ok(shared) = shared.downcast::<T>()
         {
             return Ok(shared);
         }
 
         let made = Arc::new(make()?);
+        let weak = Arc::<T>::downgrade(&made);
+        if let Some(ended) = entry {
+            *ended = weak;
+            return Ok(made);
+        }
+
         // Sweeping only when the map is full keeps insertion at amortized constant time.
         if entries.len() == entries.capacity() {
             entries.retain(|_, entry| entry.strong_count() > 0);
@@ -550,8 +557,7 @@ impl Pool {
             entries.reserve(live);
         }
 
-        let shared: Arc<dyn Any + Send + Sync> = Arc::<T>::clone(&made);
-        entries.insert(key.to_owned(), Arc::downgrade(&shared));
+        entries.insert(key.to_owned(), weak);
         Ok(made)
     }
 }

@@ -253,8 +253,17 @@ impl RouteSnapshot {
 
 impl Route<'_> {
     /// Applies the filters of the candidates, in one pass over the body.
-    fn select(&self, hook: &Envelope, is_candidate: impl Fn(&NamedSink) -> bool) -> Routed {
+    pub(super) fn select(
+        &self,
+        hook: &Envelope,
+        is_candidate: impl Fn(&NamedSink) -> bool,
+    ) -> Routed {
         self.evaluate(hook, &Fields::of(hook, self.fields()), is_candidate)
+    }
+
+    /// Whether the route has a filter, or finds an event type in its hooks.
+    pub(super) fn reads_hooks(&self) -> bool {
+        self.sinks.iter().any(|sink| sink.filter.is_some()) || !self.source.event_type.is_empty()
     }
 
     fn fields(&self) -> impl Iterator<Item = &Field> {

@@ -223,8 +223,12 @@ fn select_routed<'a>(
     sending.route_results = Some(attempt.earlier_results());
 
     let (mut sinks, mut serial) = (SmallVec::new(), 0);
-    for (sink, ctx) in attempt.remaining(&sending.ctx) {
-        let checked = destination(capacity_of(sink, capacities), attempt.hook(), &ctx);
+    for sink in attempt.remaining() {
+        let capacity = capacity_of(sink, capacities);
+        // Only an ordering key can depend on the sink's own context.
+        let own = (capacity.keeps_order).then(|| attempt.context_at(sink, &sending.ctx));
+        let ctx = own.as_ref().unwrap_or(&sending.ctx);
+        let checked = destination(capacity, attempt.hook(), ctx);
         sinks.push(checked.map_err(|error| error.at_sink(sink.name()))?);
         serial = sink.serial;
     }
@@ -243,7 +247,8 @@ async fn attempt_routed(
 ) -> Attempted {
     let (attempt, turn, time) = (&routed.attempt, Arc::new(turn), sending.time);
     let mut parts = SmallVec::<[Part<'_>; 1]>::new();
-    for ((sink, mut ctx), to) in attempt.remaining(&sending.ctx).zip(destinations) {
+    for (sink, to) in attempt.remaining().zip(destinations) {
+        let mut ctx = attempt.context_at(sink, &sending.ctx);
         ctx.departure = to.capacity.departure(turn.number, gates.clone(), time);
         parts.push(Part {
             sink,

@@ -51,7 +51,7 @@ struct State {
     granted: usize,
     /// The sends that lack only room. Each is the first of its lane, so the lanes take turns.
     requests: VecDeque<u64>,
-    groupings: Vec<Weak<Grouping>>,
+    groupings: SmallVec<[Weak<Grouping>; 1]>,
 }
 
 struct Entry {
@@ -78,7 +78,8 @@ struct SendLane {
     active: usize,
     /// The maximum number of active sends.
     window: Option<usize>,
-    gate: Gate,
+    /// `None` until a send to a sink with a window needs it.
+    gate: Option<Gate>,
     /// The version of the routes that the active sends use.
     serial: u64,
 }
@@ -154,7 +155,7 @@ impl<'a> Membership<'a> {
         state.entry(self.number).is_active = false;
         state.for_lanes(self.number, |_, lane| {
             lane.active -= 1;
-            is_closed |= lane.gate.is_closed();
+            is_closed |= lane.is_closed();
         });
 
         if is_closed {
@@ -204,7 +205,7 @@ impl Turn<'_> {
             }
             if has_window {
                 is_overtaking |= lane.serial != destinations.serial;
-                gates.push(lane.gate.clone());
+                gates.push(lane.gate.get_or_insert_default().clone());
             }
         });
 
@@ -343,8 +344,8 @@ impl State {
 
         self.entry(number).is_active = true;
         self.for_lanes(number, |_, lane| {
-            if lane.active == 0 && lane.gate.is_closed() {
-                lane.gate = Gate::default();
+            if lane.active == 0 && lane.is_closed() {
+                lane.gate = None;
             }
             lane.active += 1;
         });
@@ -423,7 +424,11 @@ impl SendLane {
         let is_first = self.waiting.first().is_none_or(|first| number <= *first);
         let has_space = self.window.is_none_or(|window| self.active < window);
         // Behind a closed gate, an active send may still return to the front of the lane.
-        is_first && has_space && (self.active == 0 || !self.gate.is_closed())
+        is_first && has_space && (self.active == 0 || !self.is_closed())
+    }
+
+    fn is_closed(&self) -> bool {
+        self.gate.as_ref().is_some_and(Gate::is_closed)
     }
 
     fn next(&self) -> Option<u64> {

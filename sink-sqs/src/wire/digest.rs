@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 pub(crate) struct Md5Hex([u8; 32]);
 
 impl Md5Hex {
-    fn of(bytes: &[u8]) -> Self {
+    fn of(digest: Md5) -> Self {
         let mut text = [0; 32];
-        hex::encode_to_slice(Md5::digest(bytes), &mut text)
+        hex::encode_to_slice(digest.finalize(), &mut text)
             .expect("16 bytes are written as 32 digits");
         Self(text)
     }
@@ -38,7 +38,7 @@ impl fmt::Debug for Md5Hex {
 }
 
 pub(crate) fn body_md5(body: &str) -> Md5Hex {
-    Md5Hex::of(body.as_bytes())
+    Md5Hex::of(Md5::new_with_prefix(body))
 }
 
 /// Returns the digest of the attributes, or `None` if there are none. Each is given as its name,
@@ -53,25 +53,24 @@ pub(crate) fn attributes_md5<'a>(
 
     // SQS sorts names by byte value, not by locale.
     attributes.sort_unstable_by_key(|(name, _, _)| *name);
-    // Buffer the input, because hashing many small pieces costs more than copying them.
-    let mut hashed = SmallVec::new();
+    let mut digest = Md5::new();
     for (name, data_type, value) in attributes {
-        push_with_length(&mut hashed, name.as_bytes());
-        push_with_length(&mut hashed, data_type.as_bytes());
-        hashed.push(match data_type.starts_with("Binary") {
-            true => 2,
-            false => 1,
+        update_with_length(&mut digest, name.as_bytes());
+        update_with_length(&mut digest, data_type.as_bytes());
+        digest.update(match data_type.starts_with("Binary") {
+            true => [2],
+            false => [1],
         });
-        push_with_length(&mut hashed, value);
+        update_with_length(&mut digest, value);
     }
-    Some(Md5Hex::of(&hashed))
+    Some(Md5Hex::of(digest))
 }
 
-fn push_with_length(out: &mut SmallVec<[u8; 512]>, bytes: &[u8]) {
+fn update_with_length(digest: &mut Md5, bytes: &[u8]) {
     // SQS messages are far smaller than 4 GiB, so the length always fits.
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    out.extend_from_slice(&length.to_be_bytes());
-    out.extend_from_slice(bytes);
+    digest.update(length.to_be_bytes());
+    digest.update(bytes);
 }
 
 #[cfg(test)]
