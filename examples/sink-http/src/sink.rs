@@ -30,6 +30,13 @@ use crate::secrets::{known_to_endpoint, redacted, redacted_location};
 use crate::signing::SigningKey;
 use crate::tls::TlsFiles;
 
+/// A header name that is parsed at compile time.
+macro_rules! name {
+    ($name:expr) => {
+        const { HeaderName::from_static($name) }
+    };
+}
+
 /// The longest event type that is sent as a header.
 const MAX_EVENT_TYPE_BYTES: usize = 256;
 
@@ -207,7 +214,7 @@ impl Publish for HttpPublisher {
         let is_allowed = self.filter.allows(envelope, ctx.forward_headers());
         message.headers.retain(|(name, _)| is_allowed(name));
         let (mut headers, body) = self.encode(&message)?;
-        headers.insert(HOPS_HEADER, next_hop(envelope).into());
+        headers.insert(name!(HOPS_HEADER), next_hop(envelope).into());
         Ok((headers, body))
     }
 
@@ -231,23 +238,29 @@ impl Publish for HttpPublisher {
         let event_type = message.event_type.as_deref();
         let event_type = event_type.filter(|it| it.len() <= MAX_EVENT_TYPE_BYTES && it.is_ascii());
         let own = [
-            ("content-type", message.content_type.as_deref()),
-            ("x-ankusa-id", Some(&*message.id)),
-            ("x-ankusa-source", Some(&*message.source_id)),
-            ("x-ankusa-tenant", message.tenant_id.as_deref()),
-            ("x-ankusa-event-type", event_type),
-            ("x-ankusa-dedupe-key", message.dedupe_key.as_deref()),
-            ("x-ankusa-replay-id", message.replay_id.as_deref()),
-            ("x-ankusa-idempotency-key", Some(&message.idempotency_key())),
-            ("x-ankusa-received-at", Some(&received_at)),
-            ("x-ankusa-body-sha256", message.sha256.as_deref()),
-            ("x-ankusa-verification", verification.map(|it| &*it.status)),
-            ("x-ankusa-verification-flagged", flagged),
-            ("traceparent", message.traceparent.as_deref()),
-            ("tracestate", message.tracestate.as_deref()),
-            ("webhook-id", is_signed.then_some(&id)),
-            ("webhook-timestamp", is_signed.then_some(&timestamp)),
-            ("webhook-signature", is_signed.then_some(&signatures)),
+            (CONTENT_TYPE, message.content_type.as_deref()),
+            (name!("x-ankusa-id"), Some(&*message.id)),
+            (name!("x-ankusa-source"), Some(&*message.source_id)),
+            (name!("x-ankusa-tenant"), message.tenant_id.as_deref()),
+            (name!("x-ankusa-event-type"), event_type),
+            (name!("x-ankusa-dedupe-key"), message.dedupe_key.as_deref()),
+            (name!("x-ankusa-replay-id"), message.replay_id.as_deref()),
+            (
+                name!("x-ankusa-idempotency-key"),
+                Some(&message.idempotency_key()),
+            ),
+            (name!("x-ankusa-received-at"), Some(&received_at)),
+            (name!("x-ankusa-body-sha256"), message.sha256.as_deref()),
+            (
+                name!("x-ankusa-verification"),
+                verification.map(|it| &*it.status),
+            ),
+            (name!("x-ankusa-verification-flagged"), flagged),
+            (name!("traceparent"), message.traceparent.as_deref()),
+            (name!("tracestate"), message.tracestate.as_deref()),
+            (name!("webhook-id"), is_signed.then_some(&id)),
+            (name!("webhook-timestamp"), is_signed.then_some(&timestamp)),
+            (name!("webhook-signature"), is_signed.then_some(&signatures)),
         ];
 
         // Omit the sender's `tracestate` if this attempt's trace context replaces the sender's.
@@ -255,7 +268,9 @@ impl Publish for HttpPublisher {
             .headers
             .iter()
             .filter(|(name, _)| name != "tracestate" || message.traceparent.is_none());
-        let forwarded = forwarded.map(|(name, value)| (&**name, Some(&**value)));
+        // A header whose name or value is invalid in HTTP is omitted.
+        let forwarded =
+            forwarded.filter_map(|(name, value)| Some((name.parse().ok()?, Some(&**value))));
 
         let mut headers = HeaderMap::new();
         // Reserve room for all headers, including those that the sink and the client add.
@@ -267,9 +282,7 @@ impl Publish for HttpPublisher {
 
         // The sink's own headers come last, so that they replace forwarded ones of the same name.
         for (name, value) in forwarded.chain(own) {
-            let value = value.map(|value| HeaderValue::from_bytes(value.as_bytes()));
-            // A header whose name or value is invalid in HTTP is omitted.
-            if let (Ok(name), Some(Ok(value))) = (name.parse::<HeaderName>(), value) {
+            if let Some(Ok(value)) = value.map(|it| HeaderValue::from_bytes(it.as_bytes())) {
                 headers.insert(name, value);
             }
         }
