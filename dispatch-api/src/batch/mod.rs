@@ -2,6 +2,7 @@
 
 mod entry;
 mod feedback;
+mod pace;
 mod queue;
 mod reply;
 mod settings;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-pub(crate) use shuttle::future::yield_now;
+pub(crate) use shuttle::future::{yield_now, yield_now as requeue};
 pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

@@ -2,7 +2,11 @@
 
 mod bench;
 
+use std::future::poll_fn;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use dispatch_api::Outcome;
@@ -286,4 +290,56 @@ fn a_request_on_an_idle_runtime_loses_its_slot_to_another_runtime() {
     );
     idle.block_on(bench.submission("a", "resumed")).unwrap();
     assert_eq!(bench.batches(), [["stuck"], ["other"], ["resumed"]]);
+}
+
+/// Returns a batcher that can send a thousand entries at once, in requests of 20 ms.
+fn wide_bench() -> Bench {
+    let requests = NonZeroUsize::new(100).unwrap();
+    Bench::new(20, settings_with(|it| it.max_inflight = requests))
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_burst_of_responses_the_first_callers_send_again_before_the_last_are_woken() {
+    let bench = wide_bench();
+    let callers = names(0..1_000).into_iter().map(|name| {
+        let bench = bench.clone();
+        tokio::spawn(async move {
+            bench.submission("a", &name).await.unwrap();
+            let requests = bench.sent().len();
+            bench.submission("a", &name).await.unwrap();
+            requests
+        })
+    });
+
+    let requests = join_all(callers).await.into_iter().map(Result::unwrap);
+    assert_eq!(requests.max(), Some(199));
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_busy_runtime_a_burst_of_responses_does_not_take_a_turn_for_each() {
+    let (bench, turns) = (wide_bench(), Arc::new(AtomicUsize::new(0)));
+    let callers = Vec::from_iter(names(0..1_000).into_iter().map(|name| {
+        let (bench, turns) = (bench.clone(), Arc::clone(&turns));
+        tokio::spawn(async move {
+            bench.submission("a", &name).await.unwrap();
+            turns.load(Relaxed)
+        })
+    }));
+    sleep(ms(1)).await;
+
+    // Another task is always ready, and each of its turns takes 5 ms.
+    let counted = Arc::clone(&turns);
+    tokio::spawn(poll_fn(move |cx| {
+        counted.fetch_add(1, Relaxed);
+        let _ = tokio::time::advance(ms(5)).now_or_never();
+        cx.waker().wake_by_ref();
+        Poll::<()>::Pending
+    }));
+
+    let woken_in = Vec::from_iter(join_all(callers).await.into_iter().map(Result::unwrap));
+    let (first, last) = (
+        woken_in.iter().min().unwrap(),
+        woken_in.iter().max().unwrap(),
+    );
+    assert!(last - first <= 3, "from turn {first} to {last}");
 }
