@@ -3,6 +3,7 @@
 mod batch_handler;
 mod batches;
 mod breaker;
+mod caller;
 mod failing;
 mod fallible;
 mod groups;

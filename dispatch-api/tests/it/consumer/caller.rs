@@ -1,0 +1,145 @@
+//! The task that awaits a consumer: what happens in it, and what happens in the handlers' tasks.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dispatch_api::consume::{
+    Consumer, ConsumerHealth, Received, Source, SourceError, Subscription, SubscriptionPlan,
+};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::support::{Log, SECOND, Scripted, Step};
+
+tokio::task_local! {
+    static TENANT: &'static str;
+}
+
+/// A log with the records of one key.
+#[derive(Clone, Debug)]
+struct OneKey {
+    subscription: Scripted,
+    opened_for: Arc<Mutex<Option<&'static str>>>,
+}
+
+impl OneKey {
+    fn new(ids: &[&'static str]) -> Self {
+        let records = ids.iter().map(|id| (*id, Some("key"))).collect();
+        Self {
+            subscription: Scripted::log([Step::Returns(records)]),
+            opened_for: Arc::default(),
+        }
+    }
+}
+
+#[async_trait]
+impl Source for OneKey {
+    async fn open(&self, _: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        *self.opened_for.lock().unwrap() = TENANT.try_get().ok();
+        Ok(Arc::new(self.subscription.clone()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_blocks_does_not_stop_the_timers_of_the_runtime() {
+    for is_spawned in [false, true] {
+        let (blocked, stop) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (unblock, unblocked) = mpsc::channel();
+        let unblocked = Arc::new(Mutex::new(unblocked));
+        let was_unblocked = Arc::new(Mutex::new(None));
+
+        let (has_blocked, has_ended) = (Arc::clone(&blocked), Arc::clone(&stop));
+        let result = Arc::clone(&was_unblocked);
+        let handler = async move |received: Received| {
+            if received.id() == "sleeps" {
+                // The thread that runs the timers also runs whatever this one leads to.
+                sleep(Duration::from_millis(50)).await;
+                return Ok(());
+            }
+            has_blocked.notify_one();
+            let timer = unblocked.lock().unwrap().recv_timeout(20 * SECOND);
+            *result.lock().unwrap() = Some(timer.is_ok());
+            has_ended.notify_one();
+            Ok(())
+        };
+        let consumer = Consumer::default().grace_period(Duration::ZERO);
+        let queue = OneKey::new(&["sleeps", "blocks"]);
+        let running = consumer.run_until(queue, handler, stop.notified_owned());
+
+        let consuming = async {
+            match is_spawned {
+                true => tokio::spawn(running).await.unwrap(),
+                false => running.await,
+            }
+        };
+        let timer = async {
+            blocked.notified().await;
+            sleep(Duration::from_millis(10)).await;
+            let _ = unblock.send(());
+        };
+        let (report, ()) = tokio::join!(consuming, timer);
+        report.unwrap();
+
+        assert_eq!(
+            *was_unblocked.lock().unwrap(),
+            Some(true),
+            "spawned: {is_spawned}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_that_a_handler_requests_starts_no_further_handler() {
+    let (queue, log) = (OneKey::new(&["a", "b", "c", "d"]), Log::default());
+    let stop = Arc::new(Notify::new());
+
+    let (handlers, requested) = (log.clone(), Arc::clone(&stop));
+    let handler = async move |received: Received| {
+        let _running = handlers.begin(&received);
+        if received.id() == "b" {
+            requested.notify_one();
+        }
+        Ok(())
+    };
+    let running = Consumer::default().run_until(queue, handler, stop.notified());
+    running.await.unwrap();
+
+    assert_eq!(log.get().begun, ["a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_has_ended_as_soon_as_it_is_dropped() {
+    let (queue, log) = (OneKey::new(&["a", "b", "c", "d"]), Log::default());
+    let (consumer, enough) = (Consumer::default(), Arc::new(Notify::new()));
+    let health = consumer.health();
+
+    let (handlers, has_enough) = (log.clone(), Arc::clone(&enough));
+    let handler = async move |received: Received| {
+        let _running = handlers.begin(&received);
+        if received.id() == "b" {
+            has_enough.notify_one();
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = enough.notified() => {}
+        _ = consumer.run_until(queue, handler, pending::<()>()) => unreachable!("no stop"),
+    }
+    assert_eq!(*health.borrow(), ConsumerHealth::NotConsuming);
+
+    sleep(100 * SECOND).await;
+    assert_eq!(log.get().begun, ["a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_source_sees_the_task_locals_of_the_caller() {
+    let (queue, handler) = (OneKey::new(&["a"]), async |_| Ok(()));
+
+    let running = Consumer::default().run_until(queue.clone(), handler, sleep(SECOND));
+    TENANT.scope("acme", running).await.unwrap();
+
+    assert_eq!(*queue.opened_for.lock().unwrap(), Some("acme"));
+}
