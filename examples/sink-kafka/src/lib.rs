@@ -194,6 +194,9 @@
 //!
 //! ## Metrics
 //!
+//! The plugin needs a recorder for `metrics` 0.24, such as `metrics-exporter-prometheus` 0.18. A
+//! recorder for another version receives no metrics.
+//!
 //! Every metric has the label `messaging_destination_name`, which is the topic, or `other` beyond a
 //! host's first 64 destinations. All metrics except the last have `error_type`, which is an error
 //! code or empty. The source's metrics also have `messaging_consumer_group_name`, and the first

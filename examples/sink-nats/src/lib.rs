@@ -140,6 +140,9 @@
 //!
 //! ## Metrics
 //!
+//! The plugin needs a recorder for `metrics` 0.24, such as `metrics-exporter-prometheus` 0.18. A
+//! recorder for another version receives no metrics.
+//!
 //! Every metric has the label `messaging_destination_name`, which is the subject template or the
 //! stream. For sinks beyond a host's first 64 destinations, it is `other`. All metrics except the
 //! last have `error_type`, which is an error code or empty. The source's metrics also have
