@@ -50,26 +50,8 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 /// # Settlement
 ///
 /// To choose how each message is settled, pass a [`Handler`](dispatch_api::consume::Handler) to
-/// [`run_source`](dispatch_api::consume::Consumer::run_source):
-///
-/// ```rust,no_run
-/// use dispatch_api::consume::{Consumer, ConsumerSettings, Received, Settlement, SourceExt as _, Stop};
-/// use std::{sync::Arc, time::Duration};
-///
-/// # async fn consume(url: &str) -> Result<(), Box<dyn std::error::Error>> {
-/// let queue = sink_sqs::SqsQueue::for_queue(url)?.max_attempts(5).dead_letter("orders-dead");
-/// let handler = |received: Received| async move {
-///     match received.attribute("kind") {
-///         Some("order") => Settlement::Ack,
-///         _ => Settlement::RetryAfter(Duration::from_secs(60)),
-///     }
-/// };
-/// // The circuit breaker keeps an outage behind the handler from using up all attempts.
-/// let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
-/// let stop = Stop::new(); // To shut down, call `by(deadline)` on a clone.
-/// consumer.run_source(Arc::new(queue), Default::default(), handler, stop).await?;
-/// # Ok(()) }
-/// ```
+/// [`run_source`](dispatch_api::consume::Consumer::run_source). In the repository,
+/// `docs/library.md#retry-later-drop-or-dead-letter` has an example.
 ///
 /// | Settlement | Request | Effect |
 /// |---|---|---|
