@@ -232,7 +232,7 @@
 //! - Brokers older than 0.11 may create a missing topic.
 //! - An unresponsive connection is closed after `socket.timeout.ms` (60 seconds). Until then, a
 //!   source receives nothing through it.
-//! - A slow broker or a fatal error affects the whole producer. It can therefore fail a few sends to
+//! - A slow broker or a fatal error affects the whole producer. It can therefore fail sends to
 //!   the other topics that [share it](#shared-producers), with a transient error.
 //! - Tenants with their own credentials share no producer.
 //! - After a topic is deleted and created again, its sends can time out for about a minute.
