@@ -117,8 +117,7 @@ impl<T: JsonSchema, const HAS_ATTRIBUTES: bool> JsonSchema for Extended<T, HAS_A
         if HAS_ATTRIBUTES {
             properties[ATTRIBUTES] = json!({
                 "description": "Attributes or headers to add to every message, such as \
-                    `{ env = \"prod\" }`. An SQS sink takes two, or ten in the raw format. \
-                    Default: none.",
+                    `{ env = \"prod\" }`. Default: none.",
                 "type": ["object", "null"],
                 "additionalProperties": { "type": "string" },
                 "default": null,

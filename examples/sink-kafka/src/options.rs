@@ -84,8 +84,8 @@ options_with_client! {
         #[schemars(range(min = 1))]
         pub inline_max_bytes: Option<u64>,
         /// The largest record in bytes, including key and headers; a larger one is rejected before
-        /// sending. Keep it a few hundred bytes below the topic's `max.message.bytes`. 1 to
-        /// 100000000, default 1000000.
+        /// sending. Keep it a few hundred bytes below the topic's `max.message.bytes`.
+        /// 1 to 100000000, default 1000000.
         #[schemars(range(min = 1, max = 100_000_000))]
         pub max_message_bytes: Option<u64>,
     }

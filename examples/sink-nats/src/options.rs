@@ -37,9 +37,9 @@ macro_rules! options_with_connection {
                 /// and continues while its messages arrive. 1 to 300000. Default: 5000.
                 #[schemars(range(min = 1, max = 300_000))]
                 pub timeout_ms: Option<u64>,
-                /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,
-                /// default 2000 or `timeout_ms`, if that is less. If many connections open together, each
-                /// may first wait as long for its turn.
+                /// How long connecting to one server may take in milliseconds. At most `timeout_ms`.
+                /// Default: 2000, or `timeout_ms` if that is less. If many connections open together,
+                /// each may first wait as long for its turn.
                 #[schemars(range(min = 1, max = 300_000))]
                 pub connect_timeout_ms: Option<u64>,
                 /// An authentication token. Cannot be combined with `user` or `credentials_file`.
@@ -117,8 +117,8 @@ options_with_connection! {
         #[schemars(range(min = 1))]
         pub max_message_bytes: Option<u64>,
         /// The stream's `duplicate_window` in milliseconds. The sink reports it as a guarantee and
-        /// does not change the stream. 0 omits `Nats-Msg-Id`, which disables deduplication. 0 to
-        /// 31536000000. Default: the id is sent, and no window is reported.
+        /// does not change the stream. 0 omits `Nats-Msg-Id`, which disables deduplication.
+        /// 0 to 31536000000. Default: the id is sent, and no window is reported.
         #[schemars(range(max = 31_536_000_000_u64))]
         pub duplicate_window_ms: Option<u64>,
     }

@@ -61,8 +61,8 @@ pub(in crate::ingest) struct RawVerify {
     pub(super) timestamp_key: Option<String>,
     /// The format of the timestamp. Default: `seconds`.
     pub(super) timestamp_format: Option<TimeFormat>,
-    /// The largest difference between the timestamp and the time of arrival, in seconds, 0 to
-    /// 604800 (7 days). A captured request can be replayed for this long. Default: 300.
+    /// The largest difference between the timestamp and the time of arrival, in seconds,
+    /// 0 to 604800 (7 days). A captured request can be replayed for this long. Default: 300.
     #[schemars(range(max = 604_800))]
     pub(super) tolerance_seconds: Option<u64>,
     /// A signed body field that the sender uses for one event only, if the signature does not cover
