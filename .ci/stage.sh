@@ -370,6 +370,10 @@ stage_install() {
     scripts/plugin_copies.sh
 }
 
+stage_dependencies() {
+    scripts/dependencies.sh
+}
+
 # These programs are not optimized, so their archive is not kept.
 stage_archive() {
     local output

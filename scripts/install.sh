@@ -11,12 +11,9 @@ trap 'end_step; rm -rf "$work"' EXIT
 export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target CARGO_INCREMENTAL=0
 
 # A repository of its own includes uncommitted changes, and works in a shallow clone.
-mkdir "$work/repository" "$work/packages"
-git ls-files -z --cached --others --exclude-standard |
-    tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$work/repository"
+mkdir "$work/packages"
+copy_checkout "$work/repository" snapshot
 cd "$work/repository"
-# With an equal version, cargo would take the workspace's artifacts instead of compiling this copy.
-sed -i 's/^version = "\(.*\)"/version = "\1+snapshot"/' Cargo.toml
 cargo update --workspace --offline --quiet
 git init --quiet
 git add --all

@@ -60,6 +60,15 @@ dev_profile() {
     awk '/^\[/ { copy = /^\[profile\.dev/ } copy' Cargo.toml
 }
 
+# Copies the checkout, with its uncommitted changes, and appends `+LABEL` to the copy's version. With an
+# equal version, cargo would take the workspace's artifacts instead of compiling the copy.
+copy_checkout() { # DIRECTORY LABEL
+    mkdir "$1"
+    git ls-files -z --cached --others --exclude-standard |
+        tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$1"
+    sed -i "s/^version = \"\(.*\)\"/version = \"\1+$2\"/" "$1/Cargo.toml"
+}
+
 # Puts `dispatcher` and `worker` first on the PATH. They are those in the directory PROGRAMS, or else
 # are built here. Selecting the examples too gives the dependencies the features that they have in
 # `cargo test`, which avoids a rebuild.
