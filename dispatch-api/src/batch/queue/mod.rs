@@ -427,7 +427,8 @@ impl<T> Queue<T> {
         self.requests
     }
 
-    fn is_full(&self) -> bool {
+    /// Whether the waiting entries fill a batch.
+    pub(super) fn is_full(&self) -> bool {
         self.ready.entries >= self.settings.max_entries.get()
             || self.ready.bytes >= self.settings.max_bytes
     }
