@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use dispatch_api::consume::{
     Consumer, ConsumerHealth, Received, Source, SourceError, Subscription, SubscriptionPlan,
 };
+use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -42,9 +43,18 @@ impl Source for OneKey {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Run {
+    Awaited,
+    Spawned,
+    SpawnedBatches,
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_that_blocks_does_not_stop_the_timers_of_the_runtime() {
-    for is_spawned in [false, true] {
+    const DELAY: Duration = Duration::from_millis(50);
+
+    for run in [Run::Awaited, Run::Spawned, Run::SpawnedBatches] {
         let (blocked, stop) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let (unblock, unblocked) = mpsc::channel();
         let unblocked = Arc::new(Mutex::new(unblocked));
@@ -52,26 +62,40 @@ async fn a_handler_that_blocks_does_not_stop_the_timers_of_the_runtime() {
 
         let (has_blocked, has_ended) = (Arc::clone(&blocked), Arc::clone(&stop));
         let result = Arc::clone(&was_unblocked);
-        let handler = async move |received: Received| {
-            if received.id() == "sleeps" {
-                // The thread that runs the timers also runs whatever this one leads to.
-                sleep(Duration::from_millis(50)).await;
-                return Ok(());
-            }
+        let block = move || {
             has_blocked.notify_one();
             let timer = unblocked.lock().unwrap().recv_timeout(20 * SECOND);
             *result.lock().unwrap() = Some(timer.is_ok());
             has_ended.notify_one();
             Ok(())
         };
+
+        // A timer leads to the blocking call, so the thread that runs the timers may make it.
         let consumer = Consumer::default().grace_period(Duration::ZERO);
-        let queue = OneKey::new(&["sleeps", "blocks"]);
-        let running = consumer.run_until(queue, handler, stop.notified_owned());
+        let stop = stop.notified_owned();
+        let running = match run {
+            Run::Awaited | Run::Spawned => {
+                let handler = async move |received: Received| {
+                    if received.id() == "blocks" {
+                        return block();
+                    }
+                    sleep(DELAY).await;
+                    Ok(())
+                };
+                let queue = OneKey::new(&["sleeps", "blocks"]);
+                consumer.run_until(queue, handler, stop).boxed()
+            }
+            Run::SpawnedBatches => {
+                let (queue, handler) = (OneKey::new(&["blocks"]), async move |_| block());
+                let running = consumer.run_batches_until(queue, 10, DELAY, handler, stop);
+                running.boxed()
+            }
+        };
 
         let consuming = async {
-            match is_spawned {
-                true => tokio::spawn(running).await.unwrap(),
-                false => running.await,
+            match run {
+                Run::Awaited => running.await,
+                Run::Spawned | Run::SpawnedBatches => tokio::spawn(running).await.unwrap(),
             }
         };
         let timer = async {
@@ -80,13 +104,9 @@ async fn a_handler_that_blocks_does_not_stop_the_timers_of_the_runtime() {
             let _ = unblock.send(());
         };
         let (report, ()) = tokio::join!(consuming, timer);
-        report.unwrap();
 
-        assert_eq!(
-            *was_unblocked.lock().unwrap(),
-            Some(true),
-            "spawned: {is_spawned}"
-        );
+        report.unwrap();
+        assert_eq!(*was_unblocked.lock().unwrap(), Some(true), "{run:?}");
     }
 }
 
