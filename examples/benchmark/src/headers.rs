@@ -71,16 +71,23 @@ impl Headers {
         headers
     }
 
-    /// Returns a new message's headers for Kafka.
+    /// Returns a new message's headers for Kafka. `group` is the key that its sender has chosen.
     #[cfg(feature = "kafka")]
-    pub(crate) fn for_kafka(&self, tenant: &str) -> rdkafka::message::OwnedHeaders {
+    pub(crate) fn for_kafka(
+        &self,
+        tenant: &str,
+        group: Option<&str>,
+    ) -> rdkafka::message::OwnedHeaders {
         use rdkafka::message::{Header, OwnedHeaders};
 
-        let (id, headers) = (new_id(), OwnedHeaders::new_with_capacity(self.0.len()));
-        self.fill(&id, tenant).fold(headers, |all, (key, value)| {
-            let value = Some(value);
-            all.insert(Header { key, value })
-        })
+        let (id, headers) = (new_id(), OwnedHeaders::new_with_capacity(self.0.len() + 1));
+        let group = group.map(|it| ("ankusa_ordering_key", it));
+        self.fill(&id, tenant)
+            .chain(group)
+            .fold(headers, |all, (key, value)| {
+                let value = Some(value);
+                all.insert(Header { key, value })
+            })
     }
 }
 

@@ -47,7 +47,7 @@ impl Producer for Publisher {
         let body = self.workload.body(number);
         let mut record = FutureRecord::to(&self.topic).payload(&*body);
         record.key = key.as_deref();
-        record.headers = Some(self.headers.for_kafka(""));
+        record.headers = Some(self.headers.for_kafka("", key.as_deref()));
         let sent = self.producer.send(record, TIMEOUT).await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }

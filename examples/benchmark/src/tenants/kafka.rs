@@ -45,7 +45,7 @@ impl Producer for Plain {
         // The plugin's default key, so that both use the same partitions.
         let key = format!("{topic}/{SOURCE}");
         let record = FutureRecord::to(&topic).key(&key).payload(&self.body);
-        let record = record.headers(self.headers.for_kafka(&topic));
+        let record = record.headers(self.headers.for_kafka(&topic, None));
         let sent = self.producer.send(record, Timeout::Never).await;
         sent.map(drop).map_err(|(error, _)| error.into())
     }
