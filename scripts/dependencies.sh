@@ -43,6 +43,7 @@ manuals_programs() (
     blocks README.md rust 'swap_tenant' >src/main.rs
     blocks README.md rust 'SqsQueue::for_queue' >src/bin/only_sqs.rs
     echo 'fn main() { let _ = run; }' >>src/bin/only_sqs.rs
+    cargo build --bins
 
     # These two need only the test server, so they also run.
     cargo add --path ../sink-sqs/sink-testkit
@@ -60,12 +61,20 @@ keep_going
 step "direct dependencies with a newer incompatible version"
 python3 "$root/scripts/outdated.py"
 
+# The programs are released with Cargo.lock, and the libraries are used with the new lock file.
+deny() { # CHECK...
+    local tree
+    for tree in "$root" "$work/sink-sqs"; do
+        cargo deny --locked --manifest-path "$tree/Cargo.toml" check --hide-inclusion-graph --allow duplicate "$@"
+    done
+}
+
 step "licences, banned crates and sources"
-cargo deny check --hide-inclusion-graph --allow duplicate licenses bans sources
+deny licenses bans sources
 
 step "security advisories"
 if timeout 60 cargo deny fetch db; then
-    cargo deny check advisories
+    deny advisories
 else
     echo "== SKIPPED: the advisory database cannot be fetched"
 fi

@@ -25,6 +25,10 @@ def main() -> None:
     command = ["cargo", "update", "--dry-run", "--verbose", "--color=never"]
     report = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
 
+    # The workspace keeps an older version of `metrics` on purpose.
+    if not BEHIND.search(report):
+        raise SystemExit(f"cannot find a newer version in Cargo's report:\n{report}")
+
     direct = direct_dependencies()
     behind = [it for it in BEHIND.finditer(report) if (it[1], it[2]) in direct]
     for found in behind:
