@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Consumer, ConsumerHealth, Received, Source, SourceError, Subscription, SubscriptionPlan,
+    Consumer, ConsumerHealth, Received, Settlement, Source, SourceError, Stop, Subscription,
+    SubscriptionPlan,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::support::{Log, SECOND, Scripted, Step};
 
@@ -162,4 +163,26 @@ async fn a_source_sees_the_task_locals_of_the_caller() {
     TENANT.scope("acme", running).await.unwrap();
 
     assert_eq!(*queue.opened_for.lock().unwrap(), Some("acme"));
+}
+
+/// With one worker thread, the other handlers' tasks still wait while the first one runs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_spawned_consumer_starts_no_handler_after_its_deadline() {
+    let messages = ["a", "b", "c", "d"].map(|id| (id, None));
+    let subscription = Scripted::unordered([Step::Returns(messages.to_vec())]);
+    let (log, stop) = (Log::default(), Stop::new());
+
+    let requested = stop.clone();
+    let handler = log.handler(Duration::ZERO, move |_| {
+        requested.by(Instant::now());
+        Settlement::Ack
+    });
+    let running = async move {
+        let (consumer, subscription) = (Consumer::default(), Arc::new(subscription));
+        consumer.run(subscription, handler, stop).await
+    };
+    let report = tokio::spawn(running).await.unwrap();
+
+    assert_eq!(log.get().begun.len(), 1);
+    assert_eq!((report.acked, report.abandoned), (1, 3));
 }
