@@ -11,6 +11,9 @@ use crate::support::runtime::{now, requeue};
 /// these periods, so it can finish at least 3,000 requests a second. A shorter period would also
 /// count the callers' own work: the benchmark's case `bulk` loses 5% with 100 µs.
 const TIME_PER_SKIP: Duration = Duration::from_micros(300);
+/// If responses arrive more often than this on average, the worker's own speed limits the rate, and
+/// pauses would lower it: by 15% in the benchmark's case `full-speed-small`.
+const MIN_INTERVAL: Duration = Duration::from_micros(150);
 /// A runtime that was idle for hours must not turn the pauses off.
 const MAX_SKIPS: usize = 1_000;
 
@@ -20,7 +23,11 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) async fn pause(&mut self) {
+    /// Call it after a request that took `round_trip`, while `others` are still in flight.
+    pub(super) async fn pause(&mut self, round_trip: Duration, others: usize) {
+        if others == 0 || round_trip.div_duration_f64(MIN_INTERVAL) < others as f64 {
+            return;
+        }
         if self.skips > 0 {
             self.skips -= 1;
             return;

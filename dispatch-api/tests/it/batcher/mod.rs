@@ -292,34 +292,37 @@ fn a_request_on_an_idle_runtime_loses_its_slot_to_another_runtime() {
     assert_eq!(bench.batches(), [["stuck"], ["other"], ["resumed"]]);
 }
 
-/// Returns a batcher that can send a thousand entries at once, in requests of 20 ms.
-fn wide_bench() -> Bench {
+/// Returns a batcher that can send a thousand entries at once.
+fn wide_bench(latency_ms: u64) -> Bench {
     let requests = NonZeroUsize::new(100).unwrap();
-    Bench::new(20, settings_with(|it| it.max_inflight = requests))
+    Bench::new(latency_ms, settings_with(|it| it.max_inflight = requests))
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_burst_of_responses_the_first_callers_send_again_before_the_last_are_woken() {
-    let bench = wide_bench();
-    let callers = names(0..1_000).into_iter().map(|name| {
-        let bench = bench.clone();
-        tokio::spawn(async move {
-            bench.submission("a", &name).await.unwrap();
-            let requests = bench.sent().len();
-            bench.submission("a", &name).await.unwrap();
-            requests
-        })
-    });
+async fn callers_send_again_during_a_burst_of_responses_unless_the_destination_is_very_fast() {
+    for (latency_ms, is_interleaved) in [(20, true), (1, false)] {
+        let bench = wide_bench(latency_ms);
+        let callers = names(0..1_000).into_iter().map(|name| {
+            let bench = bench.clone();
+            tokio::spawn(async move {
+                bench.submission("a", &name).await.unwrap();
+                // The first round has 100 requests.
+                let is_after_new_request = bench.sent().len() > 100;
+                bench.submission("a", &name).await.unwrap();
+                is_after_new_request
+            })
+        });
 
-    let requests = join_all(callers).await.into_iter().map(Result::unwrap);
-    // The first round has 100 requests.
-    assert!(requests.max() > Some(150));
+        let woken = join_all(callers).await.into_iter().map(Result::unwrap);
+        let late = woken.filter(|it| *it).count();
+        assert_eq!(late > 900, is_interleaved, "{latency_ms} ms: {late}");
+    }
 }
 
-/// The opposite input of the previous test: each pause would cost a long turn of the runtime.
+/// Here, each pause would cost a long turn of the runtime.
 #[tokio::test(start_paused = true)]
 async fn on_a_busy_runtime_the_responses_of_a_burst_share_turns() {
-    let (bench, turns) = (wide_bench(), Arc::new(AtomicUsize::new(0)));
+    let (bench, turns) = (wide_bench(20), Arc::new(AtomicUsize::new(0)));
     let callers = Vec::from_iter(names(0..1_000).into_iter().map(|name| {
         let (bench, turns) = (bench.clone(), Arc::clone(&turns));
         tokio::spawn(async move {
