@@ -18,7 +18,18 @@ pub(super) struct CountedClient {
 struct Counts {
     busy: usize,
     idle: usize,
+    usage: Usage,
     pooled: PooledConnections,
+}
+
+/// Who uses a client.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Usage {
+    /// Its connections count toward the host's share, and the host may close the idle ones.
+    Shared,
+    /// The long polls of one subscription, which do not count. Hundreds of them would fill the share
+    /// for good, and the host would keep closing the connections that settle their messages.
+    Polls,
 }
 
 /// The most idle connections of one client.
@@ -39,6 +50,7 @@ impl CountedClient {
     /// `build` gets the most idle connections that the client may keep.
     pub(super) fn new(
         max_idle: MaxIdle,
+        usage: Usage,
         services: &HostServices,
         build: impl FnOnce(usize) -> Result<reqwest::Client, Problems>,
     ) -> Result<Arc<Self>, Problems> {
@@ -56,7 +68,12 @@ impl CountedClient {
         Ok(Arc::new(Self {
             client,
             max_idle,
-            counts: Mutex::new(Counts { busy, idle, pooled }),
+            counts: Mutex::new(Counts {
+                busy,
+                idle,
+                usage,
+                pooled,
+            }),
         }))
     }
 
@@ -99,10 +116,43 @@ impl Drop for Checkout {
 
 impl Counts {
     fn record(&mut self) {
-        self.pooled.record(self.busy, self.idle);
+        match self.usage {
+            Usage::Shared => self.pooled.record(self.busy, self.idle),
+            Usage::Polls => {}
+        }
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hanging_requests_make_the_host_close_idle_clients_but_long_polls_do_not() {
+        for (usage, expected) in [(Usage::Shared, [false, true]), (Usage::Polls, [true, true])] {
+            let services = HostServices::new().with_file_limit(64.try_into().unwrap());
+            let build = |_| {
+                Ok(reqwest::Client::builder()
+                    .tls_certs_only([])
+                    .build()
+                    .unwrap())
+            };
+            let new =
+                |usage| CountedClient::new(MaxIdle::Default(8), usage, &services, build).unwrap();
+            let start = |client: &Arc<CountedClient>| Arc::clone(client).checkout(build).unwrap();
+
+            let _waiting = [(); 30].map(|()| start(&new(usage)));
+            let settling = [(); 2].map(|()| new(Usage::Shared));
+            for client in &settling {
+                drop([(); 8].map(|()| start(client)));
+            }
+
+            let are_open = settling.map(|it| lock(&it.client).is_some());
+            assert_eq!(are_open, expected, "{usage:?}");
+        }
+    }
 }

@@ -20,7 +20,7 @@ use http_body::{Body, Frame, SizeHint};
 use reqwest::{ClientBuilder, Method, Proxy, Request, redirect, retry};
 use url::Url;
 
-use self::counted::{Checkout, CountedClient, MaxIdle};
+use self::counted::{Checkout, CountedClient, MaxIdle, Usage};
 use self::roots::Roots;
 use crate::credentials::{AssumeRole, Credentials};
 
@@ -126,6 +126,7 @@ struct PoolSettings {
     connect_timeout: Duration,
     idle_timeout: Duration,
     max_idle: MaxIdle,
+    usage: Usage,
 }
 
 impl fmt::Debug for HttpPool {
@@ -166,6 +167,7 @@ impl HttpPool {
                     true => MaxIdle::Configured(http.pool_max_idle_per_host),
                     false => MaxIdle::Default(http.pool_max_idle_per_host),
                 },
+                usage: Usage::Shared,
             };
             let pool = Self::new(settings, roots, &identity, services);
             pool.build_client(0)?;
@@ -190,6 +192,7 @@ impl HttpPool {
                 connect_timeout: Duration::from_millis(3_100),
                 idle_timeout: Duration::from_secs(5),
                 max_idle: MaxIdle::Default(usize::MAX),
+                usage: Usage::Shared,
             };
             Ok(Self::new(
                 settings,
@@ -205,8 +208,12 @@ impl HttpPool {
     /// A replaced client keeps its idle connections until its last request has ended. If many long
     /// polls shared one, each would therefore hold two connections for a part of every minute.
     pub(crate) fn unshared(&self) -> Self {
+        let settings = PoolSettings {
+            usage: Usage::Polls,
+            ..self.settings.clone()
+        };
         Self::new(
-            self.settings.clone(),
+            settings,
             Arc::clone(&self.roots),
             &self.identity,
             &self.services,
@@ -231,7 +238,10 @@ impl HttpPool {
     /// Returns the client of the current runtime, for one request.
     pub(crate) async fn checkout(&self) -> Result<Checkout, Problems> {
         let build = |max_idle| self.build_client(max_idle);
-        let count = || CountedClient::new(self.settings.max_idle, &self.services, build);
+        let PoolSettings {
+            max_idle, usage, ..
+        } = self.settings;
+        let count = || CountedClient::new(max_idle, usage, &self.services, build);
         self.clients.get(count).await?.checkout(build)
     }
 
