@@ -332,7 +332,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "returns the receipt of the previous delivery",
         "every_envelope_arrives_as_it_is",
-        "the receipt of an empty body",
+        "the receipt of zero bytes",
         Seam::Answer(|call, answer| {
             let receipt = answer?;
             let before = lock(&call.parts.own.receipt).replace(receipt.clone());

@@ -256,8 +256,9 @@ impl Host<'_> {
     pub(super) async fn recreate(&self, at: Target) -> Checked {
         let (context, place, fixture) = (self.context, self.place(at), self.fixture(at));
         let has_check = matches!(self.check(at).await?, Some(Ok(())));
-        if has_check {
-            // A check may close the sink's connections, and the deletion must meet an open one.
+        // A check may close the sink's connections, and the deletion must meet an open one. A new
+        // sink must instead meet the deletion with its first delivery.
+        if has_check && self.is_used(at) {
             self.retry(at, || context.envelope()).await?;
         }
         self.verify(place).await?;

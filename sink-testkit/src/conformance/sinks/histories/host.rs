@@ -178,6 +178,11 @@ impl<'c> Host<'c> {
         self.server(self.place(at).is_remote)
     }
 
+    /// Whether the sink has had a delivery.
+    pub(super) fn is_used(&self, at: Target) -> bool {
+        self.members[at as usize].is_used.get()
+    }
+
     fn build(&self, place: usize) -> Checked<Member> {
         let Place {
             destination,
@@ -254,9 +259,7 @@ impl<'c> Host<'c> {
 
     /// Checks that every sink in use takes a new message, and what each destination stores.
     pub(super) async fn finish(&self) -> Checked {
-        let used = Target::ALL
-            .into_iter()
-            .filter(|at| self.members[*at as usize].is_used.get());
+        let used = Target::ALL.into_iter().filter(|at| self.is_used(*at));
         // A retry of the same message would hide a sink that is one response behind.
         try_join_all(used.map(|at| self.retry(at, || self.context.envelope()))).await?;
         sleep(self.context.profile.margin()).await;
