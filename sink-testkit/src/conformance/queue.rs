@@ -654,7 +654,9 @@ impl<'c> Queue<'c> {
                     .saturating_sub(handled.len())
                     .max(usize::from(!was_empty)),
             };
-            if left == 0 {
+            // Even an exact count can omit a message for a moment after it was stored.
+            let may_lag = handled.len() < min_handled && begun.elapsed() < self.context.latency();
+            if left == 0 && !may_lag {
                 return Ok(handled);
             }
             if begun.elapsed() > self.context.profile.patience() {
