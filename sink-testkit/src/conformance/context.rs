@@ -1,5 +1,6 @@
 //! The context of a running case, with helpers for destinations, envelopes, waiting and faults. The
-//! helpers for sinks are in `producer.rs`, and those for sources are in `queue.rs`.
+//! helpers for sinks are in `producer.rs`, and those for sources are in `consumer.rs` and
+//! `queue.rs`.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;

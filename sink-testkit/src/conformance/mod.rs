@@ -205,6 +205,7 @@
 //! ```
 
 mod case;
+mod consumer;
 mod context;
 mod early;
 mod effects;
