@@ -2,7 +2,7 @@
 //! an unreadable message one day, the source no longer needs its single pulls.
 
 use std::future::poll_fn;
-use std::io::{BufRead as _, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::panic::resume_unwind;
 use std::pin::pin;
@@ -208,17 +208,24 @@ fn greet(listener: &TcpListener, is_tls: bool) -> TcpStream {
 
 fn converse(stream: impl Read + Write, data: &mpsc::Receiver<Vec<u8>>) {
     let mut stream = BufReader::new(stream);
-    let mut line = String::new();
-    while !line.starts_with("PUB pull ") {
-        line.clear();
-        assert_ne!(stream.read_line(&mut line).unwrap(), 0);
-        if line == "PING\r\n" {
-            stream.get_mut().write_all(b"PONG\r\n").unwrap();
-        }
-    }
+
+    // The client also pings just after its handshake, sometimes before the pull. A response to that
+    // ping would be data that no step has sent.
+    skip_past(&mut stream, "PING");
+    stream.get_mut().write_all(b"PONG\r\n").unwrap();
+    skip_past(&mut stream, "PUB pull ");
 
     for bytes in data {
         stream.get_mut().write_all(&bytes).unwrap();
         stream.get_mut().flush().unwrap();
+    }
+}
+
+/// Reads lines until one starts with `prefix`.
+fn skip_past(stream: &mut impl BufRead, prefix: &str) {
+    let mut line = String::new();
+    while !line.starts_with(prefix) {
+        line.clear();
+        assert_ne!(stream.read_line(&mut line).unwrap(), 0);
     }
 }
