@@ -16,6 +16,7 @@ SUITES = {
     "kafka": Path("examples/sink-kafka/tests/conformance/main.rs"),
     "http": Path("examples/sink-http/tests/conformance.rs"),
 }
+LIVE_KAFKA_SUITE = Path("examples/sink-kafka/tests/conformance_live/main.rs")
 # Of `sized(small, full)`, the first number applies to a plain `cargo test`.
 MINIMUM = re.compile(r"conformance::main(?:_with)?\([^,]+,(?:[\w:]*sized\()?(\d+)")
 PLUGIN_ROW = re.compile(r"(?m)^\| \[`(\w+)`\].* \| (\d+) \|$")
@@ -62,7 +63,15 @@ def count_problems(text: str) -> Iterator[str]:
             yield f"{README}: `{kind}` has {counts[kind]} cases, but {suite} requires {minimum[1]}"
 
 
+def live_count_problems(text: str) -> Iterator[str]:
+    minimums = re.findall(r"MIN_\w+_CASES: usize = (\d+)", LIVE_KAFKA_SUITE.read_text())
+    claim = f"at least {sum(map(int, minimums))} cases on Apache Kafka"
+    if claim not in text:
+        yield f'{README}: expected "{claim}", as {LIVE_KAFKA_SUITE} requires'
+
+
 def problems() -> Iterator[str]:
     text = README.read_text()
     yield from excerpt_problems(text)
     yield from count_problems(text)
+    yield from live_count_problems(text)

@@ -99,5 +99,5 @@ impl PostingSink for Http {
 }
 
 fn main() -> std::process::ExitCode {
-    conformance::main(Http, 55)
+    conformance::main(Http, 66)
 }

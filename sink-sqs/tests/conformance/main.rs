@@ -20,5 +20,5 @@ use std::process::ExitCode;
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::InProcess, test_size::sized(262, 598))
+    conformance::main(adapter::InProcess, test_size::sized(292, 640))
 }

@@ -57,5 +57,5 @@ fn main() -> ExitCode {
         has_registry_mode: sized(false, true),
     };
     let extra = sized(REGISTRY_CASES.map(registry_case).into(), Vec::new());
-    conformance::main_with(adapter, sized(172, 211), extra)
+    conformance::main_with(adapter, sized(194, 235), extra)
 }

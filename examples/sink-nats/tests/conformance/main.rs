@@ -24,7 +24,7 @@ use sink_testkit::conformance;
 fn main() -> ExitCode {
     let servers = Arc::new(live::servers::Servers::default());
     let adapter = adapter::Live(Arc::clone(&servers));
-    let status = conformance::main(adapter, 217);
+    let status = conformance::main(adapter, 258);
     servers.stop();
     status
 }
