@@ -273,6 +273,9 @@ impl<'a> Sending<'a> {
             .fault(None, Fault::reset().after_storing().times(faults));
         let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
         let (earlier, later) = join(delivering, self.swap(swap)).await;
+        // Cancelled sends can leave faults unused, which would duplicate another step's messages.
+        self.server.clear_faults();
+
         let mut entries = [earlier, later].concat();
         for entry in &mut entries {
             entry.retried_at = Some(self.sink_of(entry.hook.tenant_id().unwrap()));
