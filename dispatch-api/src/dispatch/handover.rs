@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::capacity::Capacity;
 use super::scheduler::{PREFETCH, Window, Windows};
-use crate::routes::UNROUTED;
+use crate::routes::is_placeholder;
 
 /// After this many failed claims in a row, the handover proceeds anyway. A failed claim may have
 /// missed a backlog, but a lasting fault of one lane must not block the new sinks.
@@ -68,7 +68,10 @@ impl Handover {
         }
 
         let mut moving = HashSet::new();
-        for sink in capacity.unrouted_sinks().filter(|sink| *sink != UNROUTED) {
+        for sink in capacity
+            .unrouted_sinks()
+            .filter(|sink| !is_placeholder(sink))
+        {
             if capacity.left_at(sink) == 0 {
                 // The claim may not have reached every tenant.
                 return false;

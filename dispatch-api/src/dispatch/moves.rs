@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::outbox::{DueDelivery, End, Ended};
 use crate::contract::envelope::EnvelopeId;
-use crate::routes::{Address, RouteSnapshot, UNROUTED};
+use crate::routes::{Address, RouteSnapshot, is_placeholder};
 
 /// The maximum number of moved deliveries that are remembered. Beyond this number, the deliveries
 /// of the oldest hooks are forgotten.
@@ -52,7 +52,7 @@ impl Moves {
         let End::Moved(successors, _) = end else {
             return;
         };
-        if *delivery.sink == *UNROUTED {
+        if is_placeholder(&delivery.sink) {
             return;
         }
 

@@ -15,10 +15,11 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether the sink receives the hook. An undecided hook is delivered rather than lost.
+    /// Whether the sink receives the hook. Reject or dead-letter an undecided hook, because it may
+    /// be meant for another sink.
     #[must_use]
     pub fn selects(self) -> bool {
-        self != Self::NoMatch
+        self == Self::Match
     }
 
     fn negated(self) -> Self {

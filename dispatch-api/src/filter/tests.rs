@@ -77,7 +77,7 @@ fn an_unreadable_body_matters_only_if_the_result_depends_on_it() {
     ] {
         assert_eq!(verdict(&filter, "<xml/>"), expected, "{filter}");
     }
-    assert!(Undecided.selects());
+    assert!(!Undecided.selects());
 }
 
 #[test]

@@ -160,7 +160,7 @@ impl RouteHistory {
         joined
     }
 
-    fn member(&self, name: &str) -> Option<&Member> {
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
         self.sinks.iter().find(|member| member.name == name)
     }
 }

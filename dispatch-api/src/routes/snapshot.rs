@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::history::{RouteHistory, RouteId, find};
 use super::shards::ShardedMap;
+use super::sharing::Fallbacks;
 use super::sink::{NamedSink, Profile};
 use super::slot::Slot;
 use super::table::{RouteChange, SourceRoute, TenantRoute};
@@ -15,6 +16,15 @@ use crate::plugin::registry::SinkKey;
 /// The placeholder sink name of a delivery whose real sinks have not been selected yet. A
 /// dispatcher selects them, and [moves](crate::dispatch::End::Moved) the delivery to them.
 pub const UNROUTED: &str = "(unrouted)";
+
+/// The placeholder sink name that stands in for the sinks whose filters cannot read a hook's body.
+/// A dispatcher dead-letters such a delivery as `UnreadableBody`. If you requeue it after correcting
+/// the filters, it moves to the filtered sinks that select the hook.
+pub const UNREADABLE: &str = "(unreadable)";
+
+pub(crate) fn is_placeholder(sink: &str) -> bool {
+    [UNROUTED, UNREADABLE].contains(&sink)
+}
 
 /// The routes at one moment.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +35,7 @@ pub struct RouteSnapshot {
     /// The sinks that each tenant once had, from
     /// [`TenantRoutes::remember`](super::TenantRoutes::remember).
     pub(super) remembered: ShardedMap<String, BTreeSet<String>>,
+    pub(super) fallbacks: Fallbacks,
     /// The ids of the sources that are restricted to each tenant. Sources that serve any tenant are
     /// under `None`.
     source_ids: ShardedMap<Option<String>, BTreeSet<String>>,

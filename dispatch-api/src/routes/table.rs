@@ -98,9 +98,20 @@ impl RouteTable {
             event_type: Vec::new(),
             is_suspended: false,
             admits_any_tenant: false,
-            dead_letters_unreadable: false,
+            dead_letters_unreadable: true,
         };
         self.sources.insert(source_id.into(), route);
+        self
+    }
+
+    /// Lets a sink whose filter cannot read a hook's body receive that hook, for a source that is
+    /// already in the table. By default, the send fails or the delivery is dead-lettered, with the
+    /// code `UnreadableBody`. Do not use this method if the filters separate customers.
+    #[must_use]
+    pub fn with_unreadable_delivered(mut self, source_id: &str) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.dead_letters_unreadable = false;
+        }
         self
     }
 
@@ -163,9 +174,8 @@ impl RouteTable {
     }
 
     /// Declares a tenant that uses its sources' sinks. If the tenant had sinks of its own, their
-    /// backlog moves to the sources' sinks. In contrast, the backlog of a tenant that the table
-    /// omits is dead-lettered. A [`Sender`](crate::Sender::for_routes) has no backlog, and treats
-    /// both tenants alike.
+    /// backlog and the retries of their sends move to the sources' sinks. In contrast, those of a
+    /// tenant that the table omits fail with `TenantRemoved`.
     #[must_use]
     pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.tenants
@@ -201,7 +211,7 @@ impl RouteTable {
             tenant: Some(tenant_id.into()),
             is_suspended: true,
             admits_any_tenant: false,
-            dead_letters_unreadable: false,
+            dead_letters_unreadable: true,
         };
         self.sources.insert(source_id.into(), route);
         self
@@ -315,7 +325,7 @@ impl RouteChange {
     }
 
     /// Also removes a tenant, unless the table sets it. The backlog of its own sinks is
-    /// dead-lettered.
+    /// dead-lettered, and the sends that wait for them fail. New hooks use their source's sinks.
     #[must_use]
     pub fn without_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.removed.insert(RouteId::Tenant(tenant_id.into()));

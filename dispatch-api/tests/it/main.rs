@@ -18,6 +18,7 @@ mod support;
 mod tenant_routes;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
+mod unreadable;
 #[path = "../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
 mod wire_vectors;

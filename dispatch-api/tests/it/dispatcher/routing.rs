@@ -186,8 +186,9 @@ async fn a_filter_selects_the_same_hooks_at_ingest_when_unrouted_and_after_a_mov
             );
         }
         sleep(5 * SECOND).await;
-        assert_eq!(sink.numbers(), [0, 2, 4], "{stored_for:?}");
-        assert!(running.outbox.is_empty() && running.outbox.take_dead().is_empty());
+        assert_eq!(sink.numbers(), [0, 2], "{stored_for:?}");
+        assert!(running.outbox.is_empty());
+        assert_eq!(running.outbox.take_dead().len(), 1, "{stored_for:?}");
     }
 }
 

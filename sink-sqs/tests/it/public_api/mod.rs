@@ -18,6 +18,8 @@
 //!    exactly the acknowledged messages, wastes no attempt, and keeps each FIFO group's order.
 //! 9. A swap away from a silent, refusing or throttled queue fails no waiting message, sends no more
 //!    of them there, and moves no other tenant. This part of a seed runs in simulated time.
+//! 10. A message for a tenant's own sink reaches the shared sink only after a deliberate move. If the
+//!     tenant is removed, the message fails. This part also runs in simulated time.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
@@ -26,6 +28,8 @@ mod consumer;
 mod consuming;
 mod handle;
 mod ledger;
+#[cfg(target_os = "linux")]
+mod removal;
 #[cfg(target_os = "linux")]
 mod rescue;
 mod runtimes;
@@ -92,6 +96,8 @@ fn every_seed_keeps_the_rules() {
 fn run(seed: u64, trace: &mut Vec<String>) {
     #[cfg(target_os = "linux")]
     rescue::run_drawn(seed, trace);
+    #[cfg(target_os = "linux")]
+    removal::run_drawn(seed, trace);
 
     let of_server = multi_thread();
     let server = of_server.block_on(SqsServer::start()).unwrap();

@@ -42,34 +42,34 @@ enum Engine {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Queue {
+pub(super) enum Queue {
     Standard,
     Fifo,
     Unbatched,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+pub(super) enum Trouble {
     Silent,
     Refusing,
     Throttled,
 }
 
 const ENGINES: [Engine; 2] = [Engine::Sender, Engine::Dispatcher];
-const QUEUES: [Queue; 3] = [Queue::Standard, Queue::Fifo, Queue::Unbatched];
+pub(super) const QUEUES: [Queue; 3] = [Queue::Standard, Queue::Fifo, Queue::Unbatched];
+pub(super) const TROUBLES: [Trouble; 4] = [
+    Trouble::Silent,
+    Trouble::Silent,
+    Trouble::Refusing,
+    Trouble::Throttled,
+];
 
 pub(super) fn run_drawn(seed: u64, trace: &mut Vec<String>) {
     let mut rng = Rng::with_seed(seed);
-    let troubles = [
-        Trouble::Silent,
-        Trouble::Silent,
-        Trouble::Refusing,
-        Trouble::Throttled,
-    ];
     let rescue = Rescue {
         engine: rng.choice(ENGINES).unwrap(),
         queue: rng.choice(QUEUES).unwrap(),
-        trouble: rng.choice(troubles).unwrap(),
+        trouble: rng.choice(TROUBLES).unwrap(),
         swap_after: Duration::from_millis(rng.u64(100..7_000)),
         others: rng.choice([0, 1, 40]).unwrap(),
         is_for_application: rng.bool(),
@@ -128,15 +128,12 @@ impl Rescue {
             false => HostServices::new(),
         };
         let services = services.with_seed(seed).with_environment(|_| None);
-        let error = |code| Fault::answer(Answer::error(code));
-        let trouble = match self.trouble {
-            Trouble::Silent => Fault::silence(),
-            Trouble::Refusing => error(ErrorCode::ServiceUnavailable),
-            Trouble::Throttled => error(ErrorCode::RequestThrottled),
-        };
-        let (old, old_sink) = self.start("old", trouble, &services).await;
+        let (old, old_sink) = self
+            .queue
+            .start("old", self.trouble.fault(), &services)
+            .await;
         let latency = Fault::delay_before_storing(Duration::from_millis(20));
-        let (new, new_sink) = self.start("new", latency, &services).await;
+        let (new, new_sink) = self.queue.start("new", latency, &services).await;
 
         let table = RouteTable::new().with_source("shop", [old_sink], Default::default());
         let routes = Arc::new(TenantRoutes::new(table));
@@ -157,7 +154,7 @@ impl Rescue {
         old.clear_requests();
         sleep_until(deadline).await;
 
-        let stored = new.messages(&self.queue_name("new")).unwrap();
+        let stored = new.messages(&self.queue.name("new")).unwrap();
         let stored = Vec::from_iter(stored.into_iter().map(|it| it.body));
         let expected = Vec::from_iter((0..MESSAGES).map(|number| body(MOVED, number)));
         let requests = old.requests();
@@ -182,42 +179,6 @@ impl Rescue {
             }
             () => Ok(()),
         }
-    }
-
-    fn queue_name(self, name: &str) -> String {
-        match self.queue {
-            Queue::Fifo => format!("{name}.fifo"),
-            Queue::Standard | Queue::Unbatched => name.to_owned(),
-        }
-    }
-
-    async fn start(
-        self,
-        name: &str,
-        fault: Fault,
-        services: &HostServices,
-    ) -> (SqsServer, NamedSink) {
-        let server = SqsServer::builder()
-            .verify_signatures(false)
-            .start()
-            .await
-            .unwrap();
-        let fifo = (self.queue == Queue::Fifo).then_some(("FifoQueue", "true"));
-        let url = server
-            .create_queue(&self.queue_name(name), fifo)
-            .await
-            .unwrap();
-        server.fault(None, fault.always());
-
-        let mut options = json!(config(&url));
-        options["format"] = "raw".into();
-        options["batch"] = (self.queue != Queue::Unbatched).into();
-        options["timeout_ms"] = json!(REQUEST_TIMEOUT.as_millis());
-        let registry = Registry::with([&sink_sqs::PLUGIN]).unwrap();
-        (
-            server,
-            NamedSink::new(name, registry.build("sqs", &options, services).unwrap()),
-        )
     }
 
     /// Starts the engine. Returns the sends of the tenant that will move.
@@ -260,6 +221,52 @@ impl Rescue {
             }
         }
         sends
+    }
+}
+
+impl Trouble {
+    pub(super) fn fault(self) -> Fault {
+        let error = |code| Fault::answer(Answer::error(code));
+        match self {
+            Self::Silent => Fault::silence(),
+            Self::Refusing => error(ErrorCode::ServiceUnavailable),
+            Self::Throttled => error(ErrorCode::RequestThrottled),
+        }
+    }
+}
+
+impl Queue {
+    pub(super) fn name(self, name: &str) -> String {
+        match self {
+            Self::Fifo => format!("{name}.fifo"),
+            Self::Standard | Self::Unbatched => name.to_owned(),
+        }
+    }
+
+    pub(super) async fn start(
+        self,
+        name: &str,
+        fault: Fault,
+        services: &HostServices,
+    ) -> (SqsServer, NamedSink) {
+        let server = SqsServer::builder()
+            .verify_signatures(false)
+            .start()
+            .await
+            .unwrap();
+        let fifo = (self == Self::Fifo).then_some(("FifoQueue", "true"));
+        let url = server.create_queue(&self.name(name), fifo).await.unwrap();
+        server.fault(None, fault.always());
+
+        let mut options = json!(config(&url));
+        options["format"] = "raw".into();
+        options["batch"] = (self != Self::Unbatched).into();
+        options["timeout_ms"] = json!(REQUEST_TIMEOUT.as_millis());
+        let registry = Registry::with([&sink_sqs::PLUGIN]).unwrap();
+        (
+            server,
+            NamedSink::new(name, registry.build("sqs", &options, services).unwrap()),
+        )
     }
 }
 
