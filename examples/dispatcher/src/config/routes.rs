@@ -272,8 +272,8 @@ pub(super) fn route_source(
     if raw.trust_url_tenant {
         route = route.with_any_tenant(id);
     }
-    if raw.on_unreadable == Some(OnUnreadable::DeadLetter) {
-        route = route.with_unreadable_dead_lettered(id);
+    if raw.on_unreadable == Some(OnUnreadable::Deliver) {
+        route = route.with_unreadable_delivered(id);
     }
     if let Some(retry) = &raw.retry {
         let retry = under("retry", problems, |problems| {

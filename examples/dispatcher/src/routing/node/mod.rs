@@ -82,8 +82,6 @@ struct Host {
     differs_since: Option<i64>,
     /// Since when this node has seen, without a gap, that all have the active routes.
     agreed_since: Option<Instant>,
-    /// Since when this node has seen the others without a gap.
-    observed_since: Option<Instant>,
     /// The deliveries that routing has ended and `send` has yet to report.
     ended: Vec<Rerouted>,
     /// The names of the trial lanes that the node has seen.

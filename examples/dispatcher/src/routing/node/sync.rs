@@ -133,9 +133,8 @@ impl Router<'_> {
         let mut host = self.state.host();
         let has_gap =
             self.db.is_shared() && previous.is_none_or(|at| now - at > MAX_OBSERVATION_GAP);
-        let continued = |since: Option<Instant>| since.filter(|_| !has_gap).unwrap_or(now);
-        host.observed_since = Some(continued(host.observed_since));
-        host.agreed_since = view.is_agreed().then_some(continued(host.agreed_since));
+        let since = host.agreed_since.filter(|_| !has_gap).unwrap_or(now);
+        host.agreed_since = view.is_agreed().then_some(since);
         view.note_tenants(now, host.patience.unwrap_or_default());
     }
 

@@ -13,10 +13,9 @@ use super::progress::{MarkerScan, Work};
 use super::router::Router;
 use super::store::PAGE;
 use crate::model::{Delivery, Lane, Outcome, Scope, SinkId, SinkNames as _};
-use crate::routing::rules::decide::{Judge, Overdue};
+use crate::routing::rules::decide::Judge;
 use crate::routing::rules::mover::{Mover, Page, Read, Tally};
 use crate::routing::rules::view::{Staged, View};
-use crate::routing::table::lookup::Routes as _;
 use crate::store_error::Result;
 
 /// How often a node of a shared store looks for changes.
@@ -153,9 +152,6 @@ impl Router<'_> {
         self.end_backoffs(work).await?;
         self.unblock_keys(work).await?;
         self.follow_trials(work).await?;
-        if !self.state.view().abandoned.is_empty() {
-            self.load_trial_lanes().await?;
-        }
 
         let presence = self.presence(&Staged {
             identity: self.state.view().identity.clone(),
@@ -201,12 +197,6 @@ impl Router<'_> {
             let page = self.move_page(work, Read { from, before: None }).await?;
             page.tally.log(&name, Some(tenant));
         }
-        Ok(())
-    }
-
-    async fn load_trial_lanes(self) -> Result<()> {
-        let lanes = self.db.trial_lanes().await?;
-        self.state.view_mut().set_trial_lanes(lanes);
         Ok(())
     }
 
@@ -427,15 +417,6 @@ impl Router<'_> {
         if self.db.is_shared() {
             // After the claim: the routes are then as new as those that wrote the deliveries.
             self.refresh().await?;
-            // The node may never have seen the canary that had this tenant.
-            let is_of_unknown_tenant = |it: &Delivery| {
-                let view = self.state.view();
-                let route = view.routes().resolve(&it.source, &it.tenant);
-                it.sink.is_unrouted() && !route.admits(&it.tenant)
-            };
-            if aside.iter().any(is_of_unknown_tenant) {
-                self.load_trial_lanes().await?;
-            }
         }
 
         let overdue = self.overdue(1.0);
@@ -470,18 +451,14 @@ impl Router<'_> {
         Ok(())
     }
 
-    /// The hooks that have waited for a route for this multiple of the patience.
-    fn overdue(self, factor: f64) -> Overdue {
+    /// [`Judge::overdue`], for this multiple of the patience.
+    fn overdue(self, factor: f64) -> i64 {
         let host = self.state.host();
         let (patience, now) = (host.patience.unwrap_or_default(), self.db.time());
-        let latest = |since: Option<Instant>| match since.filter(|it| it.elapsed() >= patience) {
+        match host.agreed_since.filter(|it| it.elapsed() >= patience) {
             None => i64::MIN,
             Some(_) if patience.is_zero() => i64::MAX,
             Some(_) => now.saturating_sub((patience.as_millis() as f64 * factor) as i64),
-        };
-        Overdue {
-            without_rollout: latest(host.agreed_since),
-            observed: latest(host.observed_since),
         }
     }
 

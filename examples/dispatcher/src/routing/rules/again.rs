@@ -15,7 +15,7 @@ use crate::routing::table::lookup::Routes as _;
 pub(crate) enum Unroutable {
     /// Its tenant was deleted through the admin API.
     TenantDeleted,
-    /// Its tenant had sinks of its own, and is not in the file.
+    /// Its tenant is not declared, and may not use the sinks of its source.
     TenantRemoved,
     NoRoute,
     /// Its route has no sink with the given name.
@@ -157,7 +157,7 @@ impl View {
         if route.sinks().is_empty() {
             return Err(Unroutable::NoRoute);
         }
-        if route.is_lost(tenant) {
+        if self.check_tenant(route, tenant).is_err() {
             return Err(Unroutable::TenantRemoved);
         }
 

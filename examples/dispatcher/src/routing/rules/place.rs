@@ -5,11 +5,13 @@
 //! therefore finds every hook where the active version would have put it, and an ordered route
 //! keeps one lane throughout a rollout.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
+use dispatch_api::__private::Denial;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::UNROUTED;
-use dispatch_api::routes::{RouteId, RouteSnapshot, Routed};
+use dispatch_api::routes::{RouteId, RouteSnapshot, Routed, UNREADABLE};
 
 use super::view::View;
 use crate::model::{Origin, Selection, SinkId, Target};
@@ -51,12 +53,18 @@ impl View {
         let own = outdated
             .as_ref()
             .map_or(current, |routes| routes.resolve(source, tenant));
+        let undecided = undecided(hook, names, own);
+        let mut names = Cow::from(names);
+        if !undecided.is_empty() {
+            names.to_mut().retain(|name| **name != *UNREADABLE);
+            names.to_mut().extend_from_slice(&undecided);
+        }
         let chosen = Chosen {
             hook,
             own,
             stored,
-            names,
-            undecided: selection.map_or(&[], |selection| &selection.undecided),
+            names: &names,
+            undecided: &undecided,
         };
 
         if selection.is_none()
@@ -76,7 +84,9 @@ impl View {
 
         let is_active = stored.admits(tenant) || stored.route().is_some() && !own.admits(tenant);
         let is_served = current.admits(tenant) && !current.is_suspended();
-        if !is_active && !is_served && !self.is_new_route(source, tenant) {
+        if self.check_tenant(own, tenant) == Err(Denial::Deleted)
+            || !is_active && !is_served && !self.is_new_route(source, tenant)
+        {
             return None;
         }
         if (!is_active || self.is_new_route(source, tenant)) && self.is_behind(source, tenant) {
@@ -185,6 +195,15 @@ pub(crate) fn targets_of(source: &Route, routed: &Routed) -> Vec<Target> {
         )
     });
     targets.collect()
+}
+
+/// The sinks for which [`UNREADABLE`] stands among these names. Each gets a dead letter of its own.
+fn undecided(hook: &Envelope, names: &[Arc<str>], own: Resolved<'_>) -> Vec<Arc<str>> {
+    if names.iter().all(|name| **name != *UNREADABLE) {
+        return Vec::new();
+    }
+    let sinks = Vec::from_iter(own.sinks());
+    own.source.select(hook, &sinks).undecided
 }
 
 /// The two routes of a hook in a snapshot.

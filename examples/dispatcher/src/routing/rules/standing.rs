@@ -155,6 +155,10 @@ impl<'a> Comparison<'a> {
                 (Mandate::All, false) => true,
                 (_, true) if changes_catalog => stored.revision <= self.revision,
                 (Mandate::All, true) if self.has_missed_file(own, stored) => true,
+                // An earlier release has stored the same definition with other defaults.
+                (_, true) if own.exists() && stored.exists() && own.source != stored.source => {
+                    stored.revision <= self.revision
+                }
                 // Its definition is as new as the node's, and any difference comes from the file.
                 (_, true) => stored.revision < self.revision,
             };

@@ -63,11 +63,11 @@ fn destinations(history: &History) -> BTreeSet<u8> {
 }
 
 #[test]
-fn a_rollout_does_not_prolong_the_wait_for_an_earlier_canary() {
+fn the_hooks_of_a_canarys_tenant_never_reach_the_shared_sink_after_its_rollback() {
     let sinks = [("shared", 0), ("a", 1), ("b", 2)];
     let files = [&[][..], &[("initech", 1)], &[("globex", 2)]].map(|it| file(&sinks, it));
     // Without a failure, the first canary leaves no backlog.
-    for (lasts, expected) in [(0, &[0, 1][..]), (4_000, &[0])] {
+    for (lasts, expected) in [(0, &[1][..]), (4_000, &[])] {
         let fail = Fail {
             destination: 1,
             lasts,
@@ -124,6 +124,26 @@ fn the_backlog_of_a_new_source_follows_a_swap_on_its_canary() {
         (30_000, Reload { slot: 1, file: 2 }),
     ];
     assert_eq!(destinations(&run(&files, steps)), [2].into());
+}
+
+#[test]
+fn a_canary_that_drops_its_new_tenant_keeps_that_backlog_from_its_new_source() {
+    let sinks = [("shared", 0), ("a", 1)];
+    let mut files = [&[][..], &[("initech", 1)], &[]].map(|it| file(&sinks, it));
+    files[0].sources = [("other", vec![0])].into();
+    let fail = Fail {
+        destination: 1,
+        lasts: 10_000,
+        is_permanent: false,
+    };
+    let steps = [
+        (0, Reload { slot: 0, file: 1 }),
+        (500, fail),
+        (1_000, enqueue("initech")),
+        (3_000, Reload { slot: 0, file: 2 }),
+        (20_000, Reload { slot: 1, file: 2 }),
+    ];
+    assert_eq!(destinations(&run(&files, steps)), [].into());
 }
 
 #[test]

@@ -79,6 +79,12 @@ impl Routes {
         self.tenants.get(tenant)?.as_deref()
     }
 
+    /// Whether the tenant is declared, or has a source of its own.
+    pub(super) fn has_tenant(&self, tenant: &str) -> bool {
+        let mut owners = self.sources.keys().map(|it| followed_tenant(it));
+        self.tenants.contains_key(tenant) || owners.any(|owner| owner == Some(tenant))
+    }
+
     pub(super) fn admits(&self, source: &str, tenant: &str) -> bool {
         self.sources.contains_key(source)
             && (source == OPEN_SOURCE

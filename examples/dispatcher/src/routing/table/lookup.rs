@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
+use dispatch_api::__private::{Denial, Membership, check_shared};
 use dispatch_api::routes::RouteId;
 
 use super::pairing::Pairing;
@@ -195,12 +196,23 @@ impl<'a> Resolved<'a> {
 
     /// Whether a node with these routes accepts requests for this tenant at the source.
     pub(crate) fn admits(self, tenant: &str) -> bool {
+        self.is_served && self.check_tenant(tenant, || Membership::Undeclared).is_ok()
+    }
+
+    /// Checks that a hook may take this route. `if_absent` describes a tenant that the routes lack.
+    pub(crate) fn check_tenant(
+        self,
+        tenant: &str,
+        if_absent: impl FnOnce() -> Membership,
+    ) -> Result<(), Denial> {
         let options = &self.source.source;
-        self.is_served
-            && (self.tenant.exists()
-                || options.admits_any_tenant
-                || options.tenant.is_some()
-                || TenantKey::of_lane(tenant).is_default())
+        let membership = match self.tenant.exists() || options.tenant.is_some() {
+            true => Membership::Declared,
+            false => if_absent(),
+        };
+        // A source that keeps its sinks does not look at the tenants.
+        let admits_any = options.admits_any_tenant || options.keeps_sinks;
+        check_shared(TenantKey::of_lane(tenant).name(), membership, admits_any)
     }
 
     /// Whether `self`, a node's own routes, select the same sinks as the stored ones.

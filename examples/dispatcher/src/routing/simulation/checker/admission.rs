@@ -25,8 +25,12 @@ pub(super) fn check(case: &Case<'_>) -> Vec<Violation> {
                 "only a node that has a new tenant routes its hooks",
             );
             forbid(
+                case.accepted.request.is_none() && !case.is_known(reroute),
+                "no node routes an enqueued hook of an unknown or deleted tenant",
+            );
+            forbid(
                 case.waits_for_nothing(reroute),
-                "an enqueued hook waits only for a canary that has its tenant",
+                "an enqueued hook waits only for its route",
             );
             forbid(
                 case.follows_dead_node(reroute),
@@ -105,8 +109,29 @@ impl<'a> Case<'a> {
         self.knows_route(reroute) && !self.loads_of(reroute.placement()).any(decides)
     }
 
-    /// Whether a hook of an undeclared tenant stayed unrouted long after the last node that had the
-    /// tenant. A node that starts must first watch the others for the patience.
+    /// Whether the active version or the deciding node admitted the hook's tenant.
+    fn is_known(&self, reroute: &Reroute) -> bool {
+        let hook = self.accepted.hook;
+        let active = self.versions_in(reroute.span).map(|it| &it.routes);
+        let own = self.loads_of(reroute.placement()).map(|it| &*it.routes);
+        let admits = |routes: &Routes| {
+            routes.admits(hook.source, hook.tenant)
+                && (routes.has_tenant(hook.tenant) || !self.is_vacant_at(reroute.span.from))
+        };
+        active.chain(own).any(admits)
+    }
+
+    /// Whether the hook's tenant was deleted before this time, and no version has had it since.
+    fn is_vacant_at(&self, until: Time) -> bool {
+        let tenant = self.accepted.hook.tenant;
+        self.deletions_before(until).any(|deletion| {
+            let from = deletion.at + 1;
+            let mut versions = self.versions_in(Span { from, until });
+            !versions.any(|it| it.routes.has_tenant(tenant))
+        })
+    }
+
+    /// Whether a hook stayed unrouted long after the active version had its route.
     fn waits_for_nothing(&self, reroute: &Reroute) -> bool {
         let (history, tenant) = (self.run.history, self.accepted.hook.tenant);
         let earlier = history.loads.iter();
@@ -123,9 +148,11 @@ impl<'a> Case<'a> {
             until: reroute.span.from,
         };
         wait.until - wait.from > self.run.scenario.patience * 11 / 10 + MAX_DELAY
-            && self
-                .versions_in(wait)
-                .all(|version| !self.sinks(&version.routes).is_empty() && !self.is_lost_in(version))
+            && self.versions_in(wait).all(|version| {
+                !self.sinks(&version.routes).is_empty()
+                    && !self.is_new_to(version)
+                    && !self.may_be_vacant_in(version)
+            })
             && self.applies(&[
                 (
                     self.has_node_fault(Span {

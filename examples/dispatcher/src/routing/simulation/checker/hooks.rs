@@ -19,6 +19,8 @@ pub(super) fn check(case: &Case<'_>) -> Vec<Violation> {
     for receipt in &accepted.receipts {
         let rule = "a destination only gets what its route and filter allow";
         require(case.is_allowed(receipt), rule, receipt);
+        let rule = "no hook of a tenant with its own sinks reaches another sink";
+        require(!case.falls_back(receipt), rule, receipt);
         let rule = "no hook of a deleted tenant reaches its successor";
         require(!case.reaches_successor(receipt), rule, receipt);
         let rule = "a source delivers nothing while the tenant that it follows has no sinks";
@@ -115,6 +117,40 @@ impl<'a> Case<'a> {
                 && own.any(|it| count_at(self.sinks(&it.routes), receipt.destination) > 0)
     }
 
+    /// Whether a hook that was routed to its tenant's own sinks reached a destination that only
+    /// routes without the tenant have for it.
+    fn falls_back(&self, receipt: &Receipt) -> bool {
+        let hook = self.accepted.hook;
+        let Some(placement) = self.placement else {
+            return false;
+        };
+        let active = self.versions_in(placement.span);
+        let active = active.filter(|it| !self.is_new_to(it)).map(|it| &it.routes);
+        let mut placing = active.chain(self.placing_loads().map(|it| &*it.routes));
+
+        let versions = self.versions.iter().map(|it| &it.routes);
+        let all = versions.chain(self.loads.iter().map(|it| &*it.routes));
+        let shared = all.clone().filter_map(|it| it.sources.get(hook.source));
+        let shared = Vec::from_iter(shared.flatten());
+        let is_shared = |own: &Sink| shared.iter().any(|it| it.destination == own.destination);
+        let mut with_tenant = all.filter(|it| it.tenants.contains_key(hook.tenant));
+        let mut own = with_tenant.clone().flat_map(|it| self.sinks(it));
+
+        placing.all(|it| it.own_sinks(hook.tenant).is_some())
+            && !self.follows_tenant()
+            && !with_tenant.any(|it| count_at(self.sinks(it), receipt.destination) > 0)
+            && self.applies(&[
+                (
+                    own.any(is_shared),
+                    "checks of privacy: the tenant uses a destination of its source",
+                ),
+                (
+                    self.may_be_diverted(receipt.destination),
+                    "checks of privacy: nodes differ in the sink's options",
+                ),
+            ])
+    }
+
     fn should_wait(&self, receipt: &Receipt) -> bool {
         let mut versions = self.versions.iter().filter(|it| it.span.from <= receipt.at);
         self.follows_tenant()
@@ -165,7 +201,15 @@ impl<'a> Case<'a> {
                 "TenantRemoved" => {
                     let is_trial = matches!(reroute.lane, Lane::Trial { .. });
                     self.is_deleted_by(reroute.span.until)
-                        || versions.any(|it| self.is_lost_in(it) || is_trial && self.is_new_to(it))
+                        || versions.any(|it| {
+                            self.is_lost_in(it)
+                                || is_trial && self.is_new_to(it)
+                                || !is_of_sink && self.may_be_vacant_in(it)
+                        })
+                }
+                "UnknownTenant" => {
+                    reroute.lane == Lane::Unrouted
+                        && versions.any(|it| !it.routes.admits(hook.source, hook.tenant))
                 }
                 "NoRoute" => versions.any(|version| self.sinks(&version.routes).is_empty()),
                 "RouteRemoved" => self.has_shrunk(),

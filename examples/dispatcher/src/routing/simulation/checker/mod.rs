@@ -267,6 +267,21 @@ impl<'a> Case<'a> {
         })
     }
 
+    /// The deletions of tenants with the name of the hook's tenant.
+    fn deletions_before(&self, time: Time) -> impl Iterator<Item = &Deletion> {
+        let deletions = self.run.history.deletions.iter();
+        deletions.filter(move |it| it.tenant == self.accepted.hook.tenant && it.at < time)
+    }
+
+    /// Whether this version lacks the hook's tenant, and the name was deleted earlier.
+    fn may_be_vacant_in(&self, version: &Version) -> bool {
+        !version
+            .routes
+            .tenants
+            .contains_key(self.accepted.hook.tenant)
+            && self.deletions_before(version.span.until).next().is_some()
+    }
+
     fn is_deleted_by(&self, time: Time) -> bool {
         self.deletions().any(|it| it.at <= time)
     }
