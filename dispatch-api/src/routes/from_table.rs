@@ -34,7 +34,7 @@ impl NamedSink {
     ///
     /// A filter does not read a message's attributes: see
     /// [`Outgoing::event_type`](crate::Outgoing::event_type). Placeholders such as `${NAME}` are not
-    /// expanded.
+    /// expanded, and a secret that contains one is rejected.
     ///
     /// # Errors
     ///

@@ -7,10 +7,10 @@ use super::{Leaf, OptionsSchema};
 use crate::plugin::options::{Problems, shown};
 
 const BLANK: &str = "is blank, and may count as not set: enter the value, or remove the option";
-const VARIABLE: &str = "refers to a variable, but is used as literal text: only the configuration \
-                        file expands `${NAME}`, so send the value itself";
+const VARIABLE: &str = "looks like a variable, but is used as literal text: if it is one, send its \
+                        value instead";
 
-/// For options that come from an API: warns of credentials that are blank or refer to a variable.
+/// For options that come from an API: warns of credentials that are blank or have the form `$NAME`.
 /// The warnings never quote a value.
 pub fn warn_of_unset_credentials(schema: &OptionsSchema, options: &Value, problems: &mut Problems) {
     let mut warnings = Vec::new();
@@ -21,8 +21,7 @@ pub fn warn_of_unset_credentials(schema: &OptionsSchema, options: &Value, proble
         let is_credential = is_credential(&leaf);
         if is_credential && is_blank(leaf.value) {
             warnings.push((leaf.path, BLANK));
-        } else if (is_credential || text.contains("://")) && has_variable(text) {
-            // Any URL can contain a password.
+        } else if is_credential && is_bare_variable(text) {
             warnings.push((leaf.path, VARIABLE));
         }
     }
@@ -49,26 +48,24 @@ pub fn unknown_placeholders(schema: &OptionsSchema, options: &Value) -> Vec<Stri
 }
 
 /// Whether the option is a secret, or the id of one.
-fn is_credential(leaf: &Leaf<'_>) -> bool {
+pub(super) fn is_credential(leaf: &Leaf<'_>) -> bool {
     leaf.marks.is_secret || is_secret_name(&leaf.path) || leaf.path.ends_with("key_id")
 }
 
-/// Whether `text` contains `${NAME}`, `${NAME:-default}` or `${file:PATH}`, or is `$NAME`.
-fn has_variable(text: &str) -> bool {
-    let is_name = |name: &str| {
-        name.starts_with(|c: char| !c.is_ascii_digit())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    };
-    // `$NAME` counts as a variable only if the name has no lower-case letters. A random password
-    // can start with `$`, but is unlikely to lack lower-case letters.
-    let bare = text.strip_prefix('$');
-    let bare = bare.filter(|name| !name.contains(char::is_lowercase));
-    let braced = enclosed(text, "${").filter_map(|inner| inner.split(':').next());
-    braced.chain(bare).any(is_name)
+/// Whether `text` is `$NAME`, in capitals. A random password can start with `$`, but is unlikely to
+/// lack lower-case letters.
+fn is_bare_variable(text: &str) -> bool {
+    let name = text.strip_prefix('$');
+    name.is_some_and(|name| is_variable_name(name) && !name.contains(char::is_lowercase))
+}
+
+pub(super) fn is_variable_name(name: &str) -> bool {
+    name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Returns the text between each `opening` and the next closing brace.
-fn enclosed<'a>(text: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
+pub(super) fn enclosed<'a>(text: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> {
     let parts = text.split(opening).skip(1);
     parts.filter_map(|part| Some(part.split_once('}')?.0))
 }

@@ -145,15 +145,8 @@ fn blank_credentials_and_variables_get_a_warning_that_quotes_nothing() {
         (json!({"url": " "}), Some("url: is blank")),
         (json!({"key_id": ""}), Some("key_id: is blank")),
         (json!({"fallback": {"url": ""}}), Some("fallback.url: is")),
-        (json!({"api_key": "${CANARY}"}), Some("api_key: refers")),
-        (json!({"url": "$CANARY"}), Some("url: refers")),
-        (json!({"url": "${file:/CANARY}"}), Some("url: refers")),
-        (
-            json!({"url": ["${A}", "${B:-CANARY}"]}),
-            Some("url: refers"),
-        ),
-        (json!({"url": {"a": "Bearer ${A}"}}), Some("url.a: refers")),
-        (json!({"label": "x://u:${A}@h"}), Some("label: refers")),
+        (json!({"api_key": "$CANARY"}), Some("api_key: looks like")),
+        (json!({"url": ["$A", "$CANARY"]}), Some("url: looks like")),
         (json!({"label": "", "group": "${tenant_id}"}), None),
         (
             json!({"url": [null, "$", "$ab", "${}", "${a", "${1}"]}),
@@ -175,4 +168,26 @@ fn a_misspelled_placeholder_is_found_at_any_depth() {
     let options = json!({"stream": "{tenant_id}", "fallback": {"stream": "{tenant}"}});
     let paths = mistakes::unknown_placeholders(&schema(), &options);
     assert_eq!(paths, ["fallback.stream"]);
+}
+
+#[test]
+fn a_placeholder_is_found_in_secrets_only() {
+    for (options, expected) in [
+        (json!({"url": "${A}"}), Some("url")),
+        (json!({"url": "${file:/a}"}), Some("url")),
+        (json!({"url": ["${a}", "${B:-b}"]}), Some("url")),
+        (json!({"url": {"a": "Bearer ${A}"}}), Some("url.a")),
+        (json!({"api_key": "${A}"}), Some("api_key")),
+        (json!({"key_id": "${A}"}), Some("key_id")),
+        (json!({"mirrors": [{"url": "${A}"}]}), Some("mirrors.url")),
+        (json!({"servers": ["x://u:${A}@h"]}), Some("servers")),
+        (json!({"label": "x://h/?key=${A}"}), Some("label")),
+        (json!({"label": "x://u:p@h/${A}"}), None),
+        (json!({"label": "${A}", "group": "${tenant_id}"}), None),
+        (json!({"url": ["$A", "{A}", "${}", "${a", "${1}"]}), None),
+        (json!({"url": [null, 1, "${a b}", "$ {A}"]}), None),
+    ] {
+        let paths = unexpanded::unexpanded_secrets(&schema(), &options);
+        assert_eq!(paths, Vec::from_iter(expected), "{options}");
+    }
 }
