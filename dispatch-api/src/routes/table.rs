@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{NamedSink, RouteId};
 use crate::contract::message::headers::HeaderForwarding;
+use crate::contract::message::signatures::SignatureHeaders;
 use crate::contract::retry::RetryPolicy;
 use crate::field::Field;
 use crate::support::encoding::sha256_hex;
@@ -43,6 +44,7 @@ pub struct RouteTable {
 pub(super) struct SourceRoute {
     pub(super) sinks: Arc<[NamedSink]>,
     pub(super) forward_headers: Arc<HeaderForwarding>,
+    pub(super) signatures: Option<Arc<SignatureHeaders>>,
     pub(super) retry: Option<RetryPolicy>,
     pub(super) event_type: Vec<Field>,
     /// A tenant's own sinks do not replace those of this source.
@@ -91,6 +93,7 @@ impl RouteTable {
         let route = SourceRoute {
             sinks: sinks.into_iter().collect(),
             forward_headers: Arc::new(forward_headers),
+            signatures: None,
             retry: None,
             keeps_sinks: false,
             follows_tenant: false,
@@ -204,6 +207,7 @@ impl RouteTable {
         let route = SourceRoute {
             sinks: Arc::default(),
             forward_headers: Arc::new(HeaderForwarding::Default),
+            signatures: None,
             retry: None,
             event_type: Vec::new(),
             keeps_sinks: true,
@@ -286,6 +290,19 @@ impl RouteTable {
 pub fn with_sinks_of_tenant(mut table: RouteTable, source_id: &str) -> RouteTable {
     if let Some(route) = table.sources.get_mut(source_id) {
         route.follows_tenant = true;
+    }
+    table
+}
+
+/// Makes a dispatcher withhold the signatures of a source that is in the table.
+#[must_use]
+pub fn with_signature_headers(
+    mut table: RouteTable,
+    source_id: &str,
+    signatures: Arc<SignatureHeaders>,
+) -> RouteTable {
+    if let Some(route) = table.sources.get_mut(source_id) {
+        route.signatures = Some(signatures);
     }
     table
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use super::private_headers::{is_proxy_credential, matches};
+use super::signatures::SignatureHeaders;
 use crate::contract::envelope::{Envelope, HeaderField};
 
 /// The headers that are never forwarded, whatever a host configures: credentials, including the
@@ -166,7 +167,7 @@ impl HeaderForwarding {
 
     /// Returns whether an entry selects this private header deliberately. A pattern counts only if
     /// it is private itself: `cf-access-*` is, but `cf-*` is not.
-    fn lists_private(&self, name: &str, is_private: impl Fn(&str) -> bool) -> bool {
+    pub(super) fn lists_private(&self, name: &str, is_private: impl Fn(&str) -> bool) -> bool {
         let Self::Only(entries) = self else {
             return false;
         };
@@ -175,21 +176,30 @@ impl HeaderForwarding {
             .any(|entry| matches(entry, name) && is_private(&entry.to_ascii_lowercase()))
     }
 
-    /// Removes the headers that match one of the host's `patterns`, unless they are listed.
+    /// Whether a header matches one of the host's `patterns`, and is not listed.
+    pub(super) fn omits_private(&self, name: &str, patterns: &[String]) -> bool {
+        let is_private = |name: &str| patterns.iter().any(|pattern| matches(pattern, name));
+        // Sinks need these to describe the body, to detect loops and to omit other headers.
+        let needed = [CONTENT_ENCODING, HOPS_HEADER, "connection"];
+        is_private(name)
+            && !self.lists_private(name, is_private)
+            && !needed.iter().any(|it| name.eq_ignore_ascii_case(it))
+    }
+
+    /// Removes the headers that match one of the host's `patterns`, and the signatures that the
+    /// hook's tenant must not receive, unless they are listed.
     pub(crate) fn without_private<'a>(
         &self,
         hook: &'a Envelope,
         patterns: &[String],
+        signatures: Option<&SignatureHeaders>,
     ) -> Cow<'a, Envelope> {
-        let is_private = |name: &str| patterns.iter().any(|pattern| matches(pattern, name));
         let is_kept = |header: &HeaderField| {
             let name = header.name();
-            !is_private(name)
-                || self.lists_private(name, is_private)
-                // Sinks need these to describe the body, to detect loops and to omit other headers.
-                || [CONTENT_ENCODING, HOPS_HEADER, "connection"].iter().any(|needed| name.eq_ignore_ascii_case(needed))
+            !self.omits_private(name, patterns)
+                && !signatures.is_some_and(|it| it.withholds_from(self, hook.tenant_id(), name))
         };
-        if patterns.is_empty() || hook.headers().iter().all(is_kept) {
+        if patterns.is_empty() && signatures.is_none() || hook.headers().iter().all(is_kept) {
             return Cow::Borrowed(hook);
         }
         let kept = hook.headers().iter().filter(|header| is_kept(header));

@@ -1,5 +1,7 @@
 //! Headers that carry a proxy's credentials, and are forwarded only if the source lists them.
 
+use super::headers::HeaderForwarding;
+
 /// The prefixes of the secrets, tokens and identity assertions that proxies and load balancers add.
 /// `cf-`, `x-amzn-` and `x-goog-` would be too broad, because providers use them too.
 const PROXY_CREDENTIALS: [&str; 24] = [
@@ -29,24 +31,37 @@ const PROXY_CREDENTIALS: [&str; 24] = [
     "x-vercel-protection-bypass",
 ];
 
-pub(super) fn is_proxy_credential(lower_case_name: &str) -> bool {
+pub(super) fn is_proxy_credential(name: &str) -> bool {
     PROXY_CREDENTIALS
         .iter()
-        .any(|prefix| lower_case_name.starts_with(prefix))
+        .any(|prefix| starts_with(name, prefix))
 }
 
 /// Whether a header is a known proxy credential, or matches one of the host's `patterns`.
 #[must_use]
 pub fn is_private_header(name: &str, patterns: &[String]) -> bool {
-    is_proxy_credential(&name.to_ascii_lowercase())
-        || patterns.iter().any(|pattern| matches(pattern, name))
+    is_proxy_credential(name) || patterns.iter().any(|pattern| matches(pattern, name))
+}
+
+/// Whether a header is [private](is_private_header), and `forwarding` does not list it.
+#[must_use]
+pub fn is_unlisted_private_header(
+    name: &str,
+    forwarding: &HeaderForwarding,
+    patterns: &[String],
+) -> bool {
+    is_proxy_credential(name) && !forwarding.lists_private(name, is_proxy_credential)
+        || forwarding.omits_private(name, patterns)
+}
+
+fn starts_with(name: &str, prefix: &str) -> bool {
+    let start = name.as_bytes().get(..prefix.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(prefix) => name
-            .get(..prefix.len())
-            .is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
+        Some(prefix) => starts_with(name, prefix),
         None => pattern.eq_ignore_ascii_case(name),
     }
 }
@@ -79,9 +94,11 @@ mod tests {
             let forwarding = entry.map(only).unwrap_or_default();
             let hook = Envelope::new(EnvelopeId::v7(0, &[0; 10]), "shop", 0, "")
                 .with_headers([HeaderField::new(name, "v")]);
-            let hook = forwarding.without_private(&hook, &patterns);
+            let hook = forwarding.without_private(&hook, &patterns, None);
             let is_forwarded = !forwarding.apply(hook.headers()).is_empty();
             assert_eq!(is_forwarded, expected, "{name}, {entry:?}");
+            let is_discarded = super::is_unlisted_private_header(name, &forwarding, &patterns);
+            assert_eq!(is_discarded, !expected, "{name}, {entry:?}");
         }
     }
 }

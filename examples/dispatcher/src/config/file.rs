@@ -176,6 +176,7 @@ impl ConfigFile {
             retry: settings.retry,
             http: http.clone(),
             keep,
+            private_headers: settings.private_headers.as_slice().into(),
         };
         let mut routes = FileRoutes::default();
         for (id, source) in raw.sources.iter().flatten() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::with_signature_headers;
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{Problems, read_options, unknown};
@@ -49,6 +50,7 @@ pub(super) struct SourceDefaults {
     pub(super) http: HttpSettings,
     /// How long the store keeps a delivered hook.
     pub(super) keep: Duration,
+    pub(super) private_headers: Arc<[String]>,
 }
 
 /// A webhook source and its route.
@@ -56,8 +58,6 @@ pub(super) struct SourceDefaults {
 pub(crate) struct RoutedSource {
     pub(crate) source: Arc<Source>,
     pub(crate) route: RouteTable,
-    /// A forwarded header with a timestamped signature.
-    pub(super) expiring_header: Option<String>,
 }
 
 /// Warns of endpoints that may verify the provider's signature, for lack of one of their sink.
@@ -168,7 +168,7 @@ impl FileRoutes {
                 own.clone()
             });
             warn_of_expiry(
-                routed.expiring_header.as_deref(),
+                routed.source.expiring_header(None),
                 unsigned(&own, sinks),
                 problems,
             );
@@ -221,7 +221,7 @@ impl FileRoutes {
     /// A timestamped signature that one of the file's sources forwards to this tenant's sinks.
     pub(super) fn expiring_header(&self, tenant: &str) -> Option<&str> {
         let mut sources = self.sources.values().filter(|it| it.source.serves(tenant));
-        sources.find_map(|routed| routed.expiring_header.as_deref())
+        sources.find_map(|routed| routed.source.expiring_header(Some(tenant)))
     }
 
     pub(super) fn source_table(&self) -> Sources {
@@ -255,17 +255,21 @@ pub(super) fn route_source(
     problems: &mut Problems,
     sinks: impl FnOnce(bool, &mut Problems) -> Vec<NamedSink>,
 ) -> RoutedSource {
-    let source = raw.validate(id, problems);
+    let mut source = raw.validate(id, problems);
     source.check_public_url(&defaults.http, problems);
     source.check_retention(defaults.keep, problems);
 
     let sinks = sinks(!source.event_type().is_empty(), problems);
     let forwarding = header_forwarding(raw.forward_headers.as_ref(), problems);
-    let expiring_header = source.expiring_header(&forwarding).map(str::to_owned);
+    source.headers.forwarding = forwarding.clone();
+    source.headers.private = Arc::clone(&defaults.private_headers);
 
     let mut route = RouteTable::new()
         .with_source(id, sinks, forwarding)
         .with_event_type(id, source.event_type().iter().cloned());
+    if let Some(signatures) = &source.headers.signatures {
+        route = with_signature_headers(route, id, Arc::clone(signatures));
+    }
     if let Some(tenant) = &raw.tenant {
         route = route.with_only_tenant(id, tenant);
     }
@@ -285,7 +289,6 @@ pub(super) fn route_source(
     RoutedSource {
         source: Arc::new(source),
         route,
-        expiring_header,
     }
 }
 
@@ -375,11 +378,16 @@ fn header_forwarding(value: Option<&Value>, problems: &mut Problems) -> HeaderFo
     let Some(value) = value.filter(|value| *value != "default") else {
         return HeaderForwarding::Default;
     };
-    let Ok(names) = Vec::<String>::deserialize(value) else {
+    let Ok(mut names) = Vec::<String>::deserialize(value) else {
         let text = "expected \"default\", or a list of header names, or []";
         problems.add("forward_headers", text);
         return HeaderForwarding::none();
     };
+
+    // As the name of a header, it would silently drop all those that it is meant to keep.
+    for name in names.iter_mut().filter(|name| *name == "default") {
+        *name = "*".to_owned();
+    }
 
     let forwarding = HeaderForwarding::Only(names);
     for name in forwarding.unmatchable() {

@@ -28,8 +28,11 @@ pub(crate) fn schema() -> Value {
     });
     source["forward_headers"] = json!({
         "description": "The request headers that sinks receive: a list of names, each of which may \
-                        end in `*`. The sender's credentials are never forwarded. Default \
-                        `\"default\"`: all but transport headers and private headers.",
+                        end in `*`. The sender's credentials are never forwarded. Private headers \
+                        must be listed. So must the signature, by its full name, for a tenant other \
+                        than `default` at a source without `tenant`: `[\"*\", \"NAME\"]` adds a \
+                        header to the default. Default `\"default\"`: all but these and transport \
+                        headers.",
         "anyOf": [
             {"type": "string", "const": "default"},
             {"type": "array", "items": {"type": "string"}},

@@ -50,6 +50,7 @@ pub(super) struct Entry {
     pub(super) own_sinks: Vec<SinkInfo>,
     pub(super) secrets: Vec<TenantSecret>,
     pub(super) warnings: Vec<String>,
+    pub(super) hazards: Vec<String>,
     pub(super) error: Option<String>,
 }
 

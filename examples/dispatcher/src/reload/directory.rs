@@ -22,10 +22,11 @@ pub(crate) struct SourceSummary {
     /// Its only tenant, or null if it is shared.
     pub(crate) tenant: Option<String>,
     /// The path at which it accepts hooks. For a shared source, it includes the requested tenant.
-    pub(crate) path: String,
+    /// Null if `verification` is `internal`.
+    pub(crate) path: Option<String>,
     /// The path below `http.public_url`, or else below the listener's address.
-    pub(crate) url: String,
-    /// The provider, the mechanism, or `none`. Null if the source cannot be built.
+    pub(crate) url: Option<String>,
+    /// The provider, the mechanism, `none` or `internal`. Null if the source cannot be built.
     pub(crate) verification: Option<String>,
     /// When it last accepted a hook.
     pub(crate) last_hook_at: Option<i64>,
@@ -97,8 +98,10 @@ impl Live {
             let route = endpoint
                 .as_ref()
                 .and_then(|it| self.route_of(&source.id, tenant.unwrap_or(&it.tenant)));
+            let path =
+                Some(path).filter(|_| endpoint.as_ref().is_none_or(|it| it.source.has_url()));
             SourceSummary {
-                url: format!("{base}{path}"),
+                url: path.as_ref().map(|path| format!("{base}{path}")),
                 path,
                 verification: endpoint.map(|endpoint| endpoint.source.verification().to_owned()),
                 last_hook_at: last_hooks.get(&source.id).copied(),

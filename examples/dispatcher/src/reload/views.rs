@@ -166,8 +166,8 @@ pub(crate) struct SourceView {
     pub(crate) name: String,
     /// The id of the source in messages and queries.
     pub(crate) source_id: String,
-    /// The path at which it accepts hooks.
-    pub(crate) ingest_path: String,
+    /// The path at which it accepts hooks. Null if its `verify.type` is `internal`.
+    pub(crate) ingest_path: Option<String>,
     /// Why this node cannot build the source or one of its sinks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,

@@ -122,7 +122,8 @@ pub(super) fn of_verification(old: &Spec, new: &Spec) -> Option<String> {
     Some(text.to_owned())
 }
 
-fn verifies(source: &Spec) -> bool {
+/// A source without a URL counts, because it accepts no request.
+pub(super) fn verifies(source: &Spec) -> bool {
     let mechanism = source.get("verify").and_then(|it| it["type"].as_str());
     mechanism
         .or_else(|| source.get("provider").and_then(Value::as_str))

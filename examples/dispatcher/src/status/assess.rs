@@ -54,6 +54,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
     sinks.retain(|sink| !awaits_canary(sink, snapshot));
     found.extend(sink_problems::of_sinks(&sinks, Some(sinks.len())));
     found.extend(problems::over_quota(&snapshot.over_quota));
+    found.extend(problems::unsafe_definitions(&snapshot.hazards));
     found.extend(problems::dead_letters(&status, snapshot));
     found.extend(routing::all_filtered(&snapshot.all_filtered));
     if snapshot.is_delivery_paused {
@@ -223,6 +224,7 @@ mod tests {
             has_uncounted_hooks: false,
             is_delivery_paused: false,
             over_quota: Vec::new(),
+            hazards: Vec::new(),
             all_filtered: crate::routing::AllFiltered::default(),
             records: Some(Records::default()),
             owner: None,

@@ -149,6 +149,7 @@ pub(crate) enum ProblemKind {
     Replay,
     Retention,
     Maintenance,
+    UnsafeDefinition,
     ReloadFailed,
     RestartRequired,
     ReloadRequired,

@@ -5,7 +5,7 @@ use super::snapshot::Snapshot;
 use super::text::{argument, counted, duration, is_or_are, names, number, tenants_are};
 use super::types::Status;
 use crate::model::{Eviction, MaintenanceFailure, OverQuota, Replay, ReplayState};
-use crate::reload::Broken;
+use crate::reload::{Broken, Hazard};
 
 /// Fewer failures of a maintenance step are usually transient.
 const PERSISTENT_FAILURES: i64 = 3;
@@ -133,6 +133,24 @@ fn broken(all: &[Broken]) -> Option<Problem> {
         count: all.len() as i64,
         ..Problem::new(Kind::Broken, Level::Critical, summary, advice)
             .with_tenants(all.iter().map(|broken| &broken.tenant))
+    })
+}
+
+pub(super) fn unsafe_definitions(all: &[Hazard]) -> Option<Problem> {
+    let first = all.first()?;
+    let label = |hazard: &Hazard| match &hazard.source_id {
+        Some(id) => format!("source {id}"),
+        None => format!("tenant {}", hazard.tenant),
+    };
+
+    let list = names(all.iter().map(label), all.len());
+    let summary = format!("Stored definitions are unsafe, and should be replaced: {list}.");
+    let advice = format!("{}: {}.", label(first), first.cause);
+    Some(Problem {
+        count: all.len() as i64,
+        ..Problem::new(Kind::UnsafeDefinition, Level::Warning, summary, advice)
+            .with_sources(all.iter().filter_map(|hazard| hazard.source_id.as_ref()))
+            .with_tenants(all.iter().map(|hazard| &hazard.tenant))
     })
 }
 

@@ -118,6 +118,15 @@ impl NotFound {
             return Some(Self::Deleted);
         }
 
+        let lacks_url = |tenant| {
+            sources
+                .find(tenant, name)
+                .is_ok_and(|it| !it.source.has_url())
+        };
+        if lacks_url(tenant) || sources.find(tenant, name).is_err() && lacks_url(None) {
+            return None;
+        }
+
         // While the nodes differ, one with the active file knows the newer file only by its effects.
         let is_active = rollout
             .nodes

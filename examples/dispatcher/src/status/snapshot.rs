@@ -8,7 +8,7 @@ use crate::config::SinkInfo;
 use crate::model::{
     DeadLetter, Erasure, Eviction, MaintenanceFailure, OverQuota, Rejections, Replay, Tenant,
 };
-use crate::reload::Broken;
+use crate::reload::{Broken, Hazard};
 use crate::routing::{AllFiltered, Rollout};
 use crate::store::report::{Retries, Unrouted};
 use crate::store::{Counts, Notes, Overview};
@@ -32,10 +32,12 @@ pub(super) struct Snapshot {
     /// This node has `dispatch.paused`.
     pub(super) is_delivery_paused: bool,
     pub(super) over_quota: Vec<OverQuota>,
+    pub(super) hazards: Vec<Hazard>,
     pub(super) all_filtered: AllFiltered,
     /// `None`: the database did not respond.
     pub(super) records: Option<Records>,
-    /// The only tenant to report. `over_quota`, `all_filtered` and `records` are limited to it.
+    /// The only tenant to report. `over_quota`, `hazards`, `all_filtered` and `records` are limited
+    /// to it.
     pub(super) owner: Option<Owner>,
 }
 

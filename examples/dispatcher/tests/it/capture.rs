@@ -29,6 +29,7 @@ kind = "log"
 
 [sources.open]
 sinks = ["main"]
+verify.type = "none"
 
 [sources.github]
 sinks = ["main"]
@@ -52,18 +53,22 @@ verify = { type = "token", location = "query", param = "token", secret = "canary
 
 [sources.event]
 sinks = ["main"]
+verify.type = "none"
 dedupe = { json = "data.id" }
 
 [sources.own]
 sinks = ["main"]
+verify.type = "none"
 tenant = "acme"
 
 [sources."acme.billing"]
 sinks = ["main"]
+verify.type = "none"
 tenant = "acme"
 
 [sources.trusting]
 sinks = ["main"]
+verify.type = "none"
 trust_url_tenant = true
 
 [tenants.acme]

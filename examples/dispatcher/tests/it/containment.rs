@@ -83,6 +83,7 @@ url = "{store}"
 [dispatch]
 {settings}
 [sources.github]
+verify.type = "none"
 trust_url_tenant = true
 sinks = ["main"]
 [sinks.main]

@@ -42,6 +42,7 @@ async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its
         "http = { ip = '127.0.0.1', port = 0, max_body_bytes = 30_000_000 }
          admin.port = 0
          store.url = 'sqlite:disk/hooks.db'
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          sinks.main.kind = 'log'
          tenants = { acme = {}, globex = {} }",

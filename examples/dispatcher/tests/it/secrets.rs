@@ -32,6 +32,7 @@ session_token = "{CANARY}"
 url = "file:///nowhere"
 auth = {{ mode = "token", tokens = [{{ id = "worker", token = "{CANARY}-of-the-gateway" }}] }}
 [sources.github]
+verify.type = "none"
 sinks = ["main"]
 "#
     );

@@ -304,6 +304,7 @@ async fn a_large_body_can_be_redeemed_until_nobody_needs_it() {
 [sinks.missing]
 {missing}
 [sources.half]
+verify.type = "none"
 sinks = ["main", "missing"]
 [claim_check]
 url = "{claims}"
@@ -363,6 +364,7 @@ async fn a_hook_that_returns_to_its_own_source_ends_as_a_dead_letter() {
     let workplace = Workplace::new(&format!(
         "http = {{ ip = '127.0.0.1', port = {port} }}
         admin.port = 0
+        sources.github.verify.type = 'none'
         sources.github.sinks = ['own']
         sinks.own = {{ kind = 'http', url = 'http://127.0.0.1:{port}/webhooks/github', allow_private = true }}"
     ));

@@ -153,7 +153,7 @@ async fn every_spelling_of_a_path_locks_protects_and_monitors_the_same_file() {
 async fn paused_service(sink: &str) -> (Workplace, Service) {
     let workplace = Workplace::new(&format!(
         "[http]\nip = '127.0.0.1'\nport = 0\n[admin]\nport = 0\n[store]\nurl = 'sqlite:hooks.db'\n\
-         [sources.github]\ndedupe = 'github'\nsinks = ['main']\n[sinks.main]\n{sink}"
+         [sources.github]\nverify.type = 'none'\ndedupe = 'github'\nsinks = ['main']\n[sinks.main]\n{sink}"
     ));
     let service = Service::start(&workplace, &[]).await;
     let paused = workplace

@@ -107,7 +107,9 @@ async fn spans_are_exported_as_protobuf_by_default_and_for_an_unsupported_protoc
     let address = dispatcher::listen(([127, 0, 0, 1], 0).into(), router)
         .await
         .unwrap();
-    let workplace = Workplace::new("sources.github.sinks = ['main']\nsinks.main.kind = 'log'");
+    let workplace = Workplace::new(
+        "sources.github = { verify.type = 'none', sinks = ['main'] }\nsinks.main.kind = 'log'",
+    );
     workplace.write("hooks.ndjson", &hooks("acme", 1));
     let mut send = workplace.command(&["send", "--config", "dispatcher.toml"]);
     send.args(["--input", "hooks.ndjson"])

@@ -7,7 +7,8 @@ import { get, send } from './api.js';
 import { NAME_INPUT, ask, h } from './parts.js';
 import { confirmation, sinkPicker, warningLines } from './sink-editor.js';
 
-const NO_PROVIDER = 'none';
+/** The values of `verify.type` that need no provider. */
+const WITHOUT_PROVIDER = { none: 'accept every request', internal: 'no URL, for send and enqueue' };
 const SECRET_INPUT = { type: 'password', autocomplete: 'new-password' };
 
 /** @type {Record<string, { label: string, help: string }>} */
@@ -50,7 +51,7 @@ function providerFields(providers) {
     { name: 'provider', required: true },
     h('option', { value: '' }, 'Select …'),
     providers.map(({ name }) => h('option', { value: name }, name)),
-    h('option', { value: NO_PROVIDER }, 'none: accept every request'),
+    Object.entries(WITHOUT_PROVIDER).map(([type, meaning]) => h('option', { value: type }, `${type}: ${meaning}`)),
   );
   const dependent = h('div', null);
   select.onchange = () => {
@@ -90,7 +91,8 @@ export async function addSource(tenant) {
     async preview(form) {
       const { tenant: owner, provider, ...keys } = Object.fromEntries(new FormData(form));
       const path = `tenants/${encodeURIComponent(String(owner))}/sources`;
-      const body = { ...keys, provider: provider === NO_PROVIDER ? undefined : provider, sinks: route.read() };
+      const verification = String(provider) in WITHOUT_PROVIDER ? { verify: { type: provider } } : { provider };
+      const body = { ...keys, ...verification, sinks: route.read() };
       /** @type {SourceChange} */
       const change = await send('POST', path, { query: { dry_run: true }, body });
       const run = async () => showCreated(await send('POST', path, { body }));
@@ -109,8 +111,8 @@ async function showCreated({ source_id: id, tenant, ingest_path: path, warnings 
   const url = page?.entries.find((source) => source.source_id === id)?.url ?? path;
   ask({
     title: `Source ${id} accepts hooks`,
-    text: 'Enter this URL at the sender:',
-    fields: [h('pre', { tabindex: 0 }, url), warningLines(warnings)],
+    text: url ? 'Enter this URL at the sender:' : 'It has no URL. Name it in dispatcher send or dispatch.enqueue.',
+    fields: [url && h('pre', { tabindex: 0 }, url), warningLines(warnings)],
     close: 'Close',
   });
 }

@@ -69,14 +69,14 @@ function row(source, tenant) {
       source_id,
       source.tenant ?? 'shared',
       [
-        h('code', null, source.url),
+        source.url ? h('code', null, source.url) : 'none',
         source.error && h('div', { class: 'bad error' }, source.error),
       ],
       source.route ? routeOf(source.route) : '–',
       source.verification ?? '–',
       source.managed_by === 'api' ? 'API' : 'file',
       last ? link(time(last), 'hooks', { source_id, tenant }) : 'none',
-      source.verification && button('Test hook', () => testHook(source, tenant), `Test hook: ${source_id}`),
+      source.url && source.verification && button('Test hook', () => testHook(source, tenant), `Test hook: ${source_id}`),
     ],
   };
 }
@@ -101,7 +101,7 @@ const condition = (filter) => JSON.stringify(filter, null, 1).replace(/\n */g, '
  * @param {string} [tenant]
  */
 function testHook(source, tenant) {
-  const unsigned = `curl ${shellQuote(source.url)} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
+  const unsigned = `curl ${shellQuote(source.url ?? '')} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
   const secret = source.managed_by === 'api' ? "DISPATCHER_SECRET='the secret' " : '# Without ./dispatcher.toml, set DISPATCHER_SECRET.\n';
   const ofTenant = tenant && !source.tenant ? ` --tenant ${shellQuote(tenant)}` : '';
   const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant} --url ${shellQuote(ADMIN_URL)}`;

@@ -184,7 +184,7 @@ export interface Source {
   source_id: string;
   managed_by: 'file' | 'api';
   tenant: string | null;
-  url: string;
+  url: string | null;
   verification: string | null;
   last_hook_at: number | null;
   error: string | null;
@@ -246,7 +246,7 @@ export interface Change {
 export interface SourceChange extends Change {
   tenant: string;
   source_id: string;
-  ingest_path: string;
+  ingest_path: string | null;
 }
 
 export interface Schema {

@@ -1,8 +1,10 @@
 //! `/v1/hooks`.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::response::Response;
-use dispatch_api::__private::is_private_header;
+use dispatch_api::__private::{SignatureHeaders, is_private_header};
 use dispatch_api::message::EnvelopeId;
 
 use super::{ApiResult, Caller, Context, download, restrict};
@@ -189,11 +191,8 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Optio
         return Ok(None);
     };
 
-    if caller.tenants().is_some()
-        && let Some(headers) = hook.request.as_mut().and_then(|it| it.headers.as_mut())
-    {
-        // The token may belong to a customer.
-        headers.retain(|[name, _]| !is_private_header(name, &operator.private_headers));
+    if caller.tenants().is_some() {
+        hide_credentials(&mut hook, operator);
     }
 
     let is_visible = match caller.view(hook.summary.tenant_id.as_deref(), operator) {
@@ -205,6 +204,25 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Optio
             .is_some_and(|it| life.has_hook(it)),
     };
     Ok(is_visible.then_some(hook))
+}
+
+/// Removes the headers that a customer must not read, even if its sinks receive them.
+fn hide_credentials(hook: &mut HookRecord, operator: &Operator) {
+    let Some(headers) = hook.request.as_mut().and_then(|it| it.headers.as_mut()) else {
+        return;
+    };
+    let (source, tenant) = (&hook.summary.source_id, hook.summary.tenant_id.as_deref());
+    let signatures = match operator.live.sources().load().get(None, source) {
+        Ok(endpoint) => endpoint.source.headers.signatures.clone(),
+        Err(_) => Some(Arc::new(SignatureHeaders::Unknown)),
+    };
+
+    headers.retain(|[name, _]| {
+        !is_private_header(name, &operator.private_headers)
+            && !signatures
+                .as_ref()
+                .is_some_and(|it| it.withholds(tenant, name))
+    });
 }
 
 fn parse_id(id: &str) -> ApiResult<EnvelopeId> {

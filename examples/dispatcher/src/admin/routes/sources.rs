@@ -73,7 +73,7 @@ pub(super) async fn list_sources(
 /// Create a source
 #[utoipa::path(
     post, path = "/v1/tenants/{tenant}/sources", tag = "sources", params(DryRun),
-    request_body(content = SourceDefinition, example = json!({"name": "billing", "sinks": [{"kind": "log"}]})),
+    request_body(content = SourceDefinition, example = json!({"name": "billing", "provider": "stripe", "secret": "whsec_example", "sinks": [{"kind": "log"}]})),
     responses(
         (status = 200, description = "The preview of a dry run.", body = SourceChange),
         (status = 201, description = "The source accepts hooks.", body = SourceView),
@@ -118,10 +118,11 @@ pub(super) async fn get_source(
 
 /// Replace a source
 ///
-/// Omitted keys return to their defaults.
+/// Omitted keys return to their defaults. `provider` or `verify` is required, also with
+/// `keep_unchanged`.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", params(DryRun),
-    request_body(content = SourceDefinition, example = json!({"sinks": [{"kind": "log"}]})),
+    request_body(content = SourceDefinition, example = json!({"provider": "stripe", "secret": "whsec_example", "sinks": [{"kind": "log"}]})),
     responses(
         (status = 200, description = "The new definition, which is in effect, or its preview.", body = SourceChange),
         (status = 404, description = "`source_not_found`.", body = ErrorBody),

@@ -43,7 +43,8 @@ impl ToSchema for SourceDefinition {}
 
 impl PartialSchema for SourceDefinition {
     fn schema() -> RefOr<Schema> {
-        let source = "The keys of `[sources.NAME]` in the configuration, with inline sinks.";
+        let source = "The keys of `[sources.NAME]` in the configuration, with inline sinks. \
+                      `provider` or `verify` is required.";
         let name = "Required for creation, and ignored otherwise.";
         let name = described(Type::String, name).pattern(Some("^[A-Za-z0-9_-]{1,64}$"));
         let keep = "Keeps the stored secrets of each sink that is sent as it was read, apart from its \

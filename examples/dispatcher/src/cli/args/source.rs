@@ -46,7 +46,8 @@ pub(crate) struct SourceName {
 pub(crate) struct NewSourceArgs {
     #[command(flatten)]
     pub(crate) source: SourceName,
-    /// Verify hooks as this provider signs them
+    /// Verify hooks as this provider signs them; `none` accepts every request, and `internal`
+    /// gives the source no URL
     #[arg(long, value_name = "NAME")]
     pub(crate) provider: Option<String>,
     /// Deliver to this sink of the configuration file, not to the tenant's sinks; may be repeated

@@ -1,6 +1,6 @@
 //! `source` and its subcommands.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use host_common::terminal::Exit;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
@@ -13,7 +13,7 @@ use crate::cli::args::source::{NewSourceArgs, SourceCommand, SourceName};
 use crate::cli::environment::{self, SECRET, SINK_SECRET, VERIFY_TOKEN};
 use crate::cli::plural::counted;
 use crate::config::managed::CONFIGURED;
-use crate::ingest::Preset;
+use crate::ingest::{INTERNAL, Preset};
 use crate::reload::SinkCheck;
 
 pub(super) async fn run(api: &Api, command: SourceCommand) -> Result<Output> {
@@ -50,10 +50,8 @@ async fn create(api: &Api, args: NewSourceArgs) -> Result<Output> {
     let view: SourceView = request.json(&definition(&args)?)?.send().await?;
 
     let result = if dry_run { DRY_RUN } else { "created" };
-    let mut lines = vec![
-        format!("source {}: {result}", view.source_id),
-        format!("POST {}", view.ingest_path),
-    ];
+    let mut lines = vec![format!("source {}: {result}", view.source_id)];
+    lines.extend(view.ingest_path.iter().map(|path| format!("POST {path}")));
     let checks = view.spec.get("checks").cloned().unwrap_or(json!([]));
     let checks: Vec<SinkCheck> = serde_json::from_value(checks)?;
     lines.extend(checks.iter().map(|check| format!("check of {check}")));
@@ -71,12 +69,30 @@ fn definition(args: &NewSourceArgs) -> Result<Map<String, Value>> {
     let mut keys = file.unwrap_or_default();
     keys.insert("name".to_owned(), json!(args.source.name));
 
-    if let Some(provider) = &args.provider {
-        let provider = Preset::find(provider).map_err(|error| anyhow!("--provider: {error}"))?;
-        keys.insert("provider".to_owned(), json!(provider.name));
+    match args.provider.as_deref() {
+        Some(kind @ ("none" | INTERNAL)) => {
+            let previous = keys.insert("verify".to_owned(), json!({"type": kind}));
+            ensure!(
+                previous.is_none(),
+                "--provider: `{kind}` conflicts with `verify` in --file"
+            );
+        }
+        Some(provider) => {
+            let provider =
+                Preset::find(provider).map_err(|error| anyhow!("--provider: {error}"))?;
+            keys.insert("provider".to_owned(), json!(provider.name));
+        }
+        None => ensure!(
+            keys.contains_key("provider") || keys.contains_key("verify"),
+            "give --provider: a provider's name, `none` to accept every request, or `internal` for \
+             a source without a URL; or set `verify` in --file"
+        ),
     }
     if let Some(Value::String(name)) = keys.get("provider")
         && let Ok(provider) = Preset::find(name)
+        && keys
+            .get("verify")
+            .is_none_or(|verify| verify["type"] != INTERNAL)
     {
         add_credentials(&mut keys, &provider)?;
     }

@@ -216,7 +216,7 @@ pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Re
             optional(source.tenant.as_ref()),
             optional(source.verification.as_ref()),
             optional(source.last_hook_at.map(time)),
-            source.url.clone(),
+            optional(source.url.as_ref()),
             optional(source.error.as_ref()),
             optional(sinks_of(source)),
         ]

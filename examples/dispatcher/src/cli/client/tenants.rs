@@ -97,7 +97,7 @@ async fn list_sources(api: &Api, tenant: &str) -> Result<Output> {
     let rows = sources.entries.iter().map(|source| {
         [
             source.source_id.clone(),
-            source.ingest_path.clone(),
+            optional(source.ingest_path.as_ref()),
             optional(source.error.as_ref()),
         ]
     });

@@ -282,6 +282,10 @@ fn new_hook(
         }
     }
 
+    if let Some(source) = source {
+        new.envelope = source.headers.for_storage(new.envelope);
+    }
+
     // A hook that failed at several sinks has a line for each, all with the same id.
     new.adds_sinks = hook.is_dead_letter;
     new.has_callers_id = hook.has_callers_id;

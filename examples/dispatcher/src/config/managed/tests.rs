@@ -9,6 +9,7 @@ use crate::config::{Config, ConfigFile};
 use crate::log_sink;
 
 const FILE: &str = r#"
+sources.github.verify.type = 'none'
 sources.github.sinks = ["main"]
 sinks.main = { kind = "test", subject = "main" }
 sinks."acme:taken" = { kind = "log" }
@@ -130,7 +131,9 @@ async fn only_changed_sinks_are_built() {
         BUILDS.set(0);
         let factory = factory().reusing(&routes);
         let compiler = Compiler::new(parse(file, &factory).definitions, factory);
-        compiler.validate(&key, &spec(own(subject))).unwrap();
+        let mut request = spec(own(subject));
+        request.insert("verify".to_owned(), json!({"type": "none"}));
+        compiler.validate(&key, &request).unwrap();
         compiler.load(&key, &spec(own(subject)));
         assert_eq!(BUILDS.get(), builds, "{subject}");
     }

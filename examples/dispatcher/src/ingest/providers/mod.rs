@@ -47,6 +47,12 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     PROVIDERS.keys().map(String::as_str)
 }
 
+/// The signature headers of all providers, with duplicates.
+pub(super) fn signature_headers() -> impl Iterator<Item = &'static str> {
+    let rows = PROVIDERS.values();
+    rows.flat_map(|provider| provider.verify.signature_headers())
+}
+
 /// Finds a provider and its canonical name. Letter case and separators do not matter.
 pub(super) fn find(name: &str) -> Option<(&'static str, &'static Provider)> {
     let name = name.trim().to_ascii_lowercase().replace(['-', ' '], "_");

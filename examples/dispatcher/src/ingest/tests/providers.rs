@@ -357,7 +357,10 @@ fn configurations_that_lose_or_admit_hooks_later_get_a_warning() {
     #[rustfmt::skip]
     let cases = [
         (APP, "provider = 'stripe', sinks = ['main', 'app']", "sources.a.sinks: `app` does not sign"),
-        (&format!("{APP}\ntenants.t.sinks = ['app']"), "provider = 'slack', sinks = ['main']", "tenants.t.sinks: `app` does not sign"),
+        (&format!("{APP}\ntenants.t.sinks = ['app']"), "provider = 'slack', sinks = ['main']", ""),
+        (&format!("{APP}\ntenants.t.sinks = ['app']"), "provider = 'slack', sinks = ['main'], tenant = 't'", "tenants.t.sinks: `app` does not sign"),
+        (&format!("{APP}\ntenants.t.sinks = ['app']"), "provider = 'slack', sinks = ['main'], forward_headers = ['x-slack-signature']", "tenants.t.sinks: `app` does not sign"),
+        (&format!("{APP}\ntenants.default.sinks = ['app']"), "provider = 'slack', sinks = ['main']", "tenants.default.sinks: `app` does not sign"),
         (SIGNED, "provider = 'stripe', sinks = ['app']", ""),
         (APP, "provider = 'stripe', sinks = ['app'], forward_headers = ['user-agent']", ""),
         (APP, "provider = 'stripe', sinks = ['main']", ""),

@@ -29,7 +29,10 @@ async fn a_released_request_is_deduplicated_and_filtered_like_a_live_one() {
     }
     for (text, reason) in [
         ("[sources]", "unknown_source"),
-        ("sources.shop.sinks = ['main']", "no_verification"),
+        (
+            "sources.shop = { verify.type = 'none', sinks = ['main'] }",
+            "no_verification",
+        ),
     ] {
         host.reload(text);
         assert_eq!(host.release_all().await, [Release::Held(reason); 5]);
@@ -172,5 +175,45 @@ async fn a_flood_is_bounded_and_spares_genuine_hooks_and_other_sources() {
         );
         assert_response(&host.post("quiet", &body).await, 202, "quarantined");
         assert_eq!(host.quarantined().await.len(), 4);
+    }
+}
+
+#[tokio::test]
+async fn a_proxys_credential_is_stored_only_if_something_needs_it() {
+    const NAMES: [&str; 3] = ["cf-access-client-secret", "x-edge-key", "x-other"];
+    #[rustfmt::skip]
+    let cases: [(&str, &[&str], &[&str]); 4] = [
+        ("", &["x-other"], &["x-other"]),
+        ("forward_headers = ['*']", &["x-other"], &["x-other"]),
+        ("forward_headers = ['cf-access-*', 'x-edge-key']", &NAMES, &NAMES),
+        ("verify.signature_header = 'x-edge-key'", &["x-edge-key", "x-other"], &["x-other"]),
+    ];
+    for (keys, in_quarantine, in_hook) in cases {
+        let source = |name: &str, on_failure: &str| {
+            format!(
+                "[sources.{name}]
+                provider = 'github'
+                secret = 's'
+                on_verify_failure = '{on_failure}'
+                sinks = [{{ name = 'main', filter.'header.x-edge-key' = 'v' }}]
+                {keys}\n"
+            )
+        };
+        let sources = source("held", "quarantine") + &source("kept", "accept_flag");
+        let host = Host::new(&format!(
+            "dispatch.private_headers = ['x-edge-*']\n{sources}"
+        ));
+        for name in ["held", "kept"] {
+            let request = Request::post(format!("/webhooks/{name}"));
+            let request = NAMES.iter().fold(request, |it, name| it.header(*name, "v"));
+            host.send(request, "{}").await;
+        }
+
+        let head = String::from_utf8(host.quarantined().await[0].head.clone()).unwrap();
+        let held = Vec::from_iter(NAMES.into_iter().filter(|name| head.contains(name)));
+        assert_eq!(held, in_quarantine, "{keys}");
+        let hook = host.pending().await.remove(0);
+        let kept = Vec::from_iter(hook.headers().iter().map(|header| header.name()));
+        assert_eq!(kept, in_hook, "{keys}");
     }
 }

@@ -16,6 +16,7 @@ const CONFIG: &str = "
     http.max_body_bytes = 1024
     rate_limits.default.max_backlog_bytes = 1
     sinks.audit.kind = 'log'
+    sources.open.verify.type = 'none'
     sources.open.sinks = ['main', { name = 'audit', filter.'json.id'.eq = 'a' }]
     [sources.shop]
     sinks = ['main']

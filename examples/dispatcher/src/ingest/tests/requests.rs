@@ -90,6 +90,7 @@ async fn the_query_is_forwarded_without_the_token() {
 async fn a_hook_that_no_sink_selects_is_stored_as_filtered() {
     let host = Host::new(
         "[sources.shop]
+        verify.type = 'none'
         sinks = [{ name = 'main', filter.event_type = 'paid' }]
         event_type.json = 'type'
         dedupe.json = 'type'",
@@ -108,6 +109,7 @@ async fn a_hook_that_no_sink_selects_is_stored_as_filtered() {
 async fn filters_do_not_depend_on_the_body_limit_of_the_listener() {
     let host = Host::new(
         "http.max_body_bytes = 500
+        sources.shop.verify.type = 'none'
         sources.shop.sinks = [{ name = 'main', filter.'json.type' = 'paid' }]",
     );
     let body = format!(r#"{{"type":"void","data":"{}"}}"#, "x".repeat(1_000));
@@ -240,7 +242,7 @@ async fn the_router_works_inside_another_application() {
 #[tokio::test]
 async fn a_request_that_starts_again_is_charged_once_to_its_rate_limit() {
     let host = Host::new(
-        "sources.open.sinks = ['main']\nrate_limits.default = { rate = 0.001, burst = 1 }",
+        "sources.open = { verify.type = 'none', sinks = ['main'] }\nrate_limits.default = { rate = 0.001, burst = 1 }",
     );
     let (store, sources) = (
         host.ingest.0.store.backend(),

@@ -11,8 +11,9 @@ use crate::ingest::options::OneOrMany;
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::ingest) struct RawVerify {
-    /// `hmac`, `token`, `ed25519`, `ecdsa` (P-256 with SHA-256), `none`, or a provider's name for its
-    /// verification and handshakes. Default: the source's `provider`.
+    /// `hmac`, `token`, `ed25519`, `ecdsa` (P-256 with SHA-256), or a provider's name for its
+    /// verification and handshakes. `none` accepts every request. `internal` gives the source no
+    /// URL, so that only `send` and `dispatch.enqueue` reach it. Default: the source's `provider`.
     #[serde(rename = "type")]
     pub(in crate::ingest) kind: Option<String>,
     /// The shared secret, or a list of up to 8 during a rotation, newest first. Default: the source's
@@ -217,6 +218,12 @@ impl RawVerify {
             json: self.json.or(base.json),
             probed: self.probed.or(base.probed),
         }
+    }
+
+    /// The headers that hold a signature, in any of its forms.
+    pub(in crate::ingest) fn signature_headers(&self) -> impl Iterator<Item = &str> {
+        let forms = self.alternatives.iter().flatten().chain([self]);
+        forms.filter_map(|form| form.signature_header.as_deref())
     }
 
     /// Whether the signature covers this field of the whole body, and the timestamp.

@@ -111,7 +111,7 @@ impl Case {
             Place::OwnSink => ("acme", "ops", "sinks = ['main']"),
         };
         format!(
-            "sources.shop.sinks = ['{shared}']
+            "sources.shop = {{ verify.type = 'none', sinks = ['{shared}'] }}
              tenants = {{ acme = {{ {of_acme} }}, globex = {{}} }}
              dispatch.retry = {{ max_ms = 60000, jitter = false }}
              notify.sinks = ['ops']

@@ -28,6 +28,7 @@ impl Customers {
         let config = format!(
             "notify = {{ sinks = ['ops'], level = '{level}' }}
              dispatch.retry = {{ base_ms = 20000, max_ms = 20000, jitter = false, max_attempts = 10000, max_elapsed_ms = {retry_seconds}000 }}
+             sources.shop.verify.type = 'none'
              sources.shop.sinks = ['main']
              sinks.main = {{ queue = '{{tenant_id}}', {works} }}
              sinks.ops = {{ queue = 'ops', {works} }}"
@@ -69,7 +70,8 @@ impl Customers {
     /// Creates a tenant whose source `TENANT.billing` has accepted a hook.
     pub(super) async fn add_with_source(&mut self, tenant: &str) {
         self.add(tenant).await;
-        let spec = serde_json::from_value(json!({"sinks": ["main"]})).unwrap();
+        let spec =
+            serde_json::from_value(json!({"verify": {"type": "none"}, "sinks": ["main"]})).unwrap();
         self.live()
             .create_source(tenant, "billing", spec)
             .await

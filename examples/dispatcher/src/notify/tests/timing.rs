@@ -22,6 +22,7 @@ fn route(name: &str, fault: Fault, seconds: Range<u64>) -> String {
     let Range { start, end } = seconds;
     format!(
         "[sources.{name}]
+         verify.type = 'none'
          trust_url_tenant = true
          retry = {{ base_ms = 1000, max_ms = 1000, jitter = false }}
          sinks = ['{name}']

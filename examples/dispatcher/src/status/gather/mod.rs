@@ -79,6 +79,8 @@ impl Inspector {
         let is_listed = |name: &str| tenant.is_none_or(|tenant| name == tenant);
         let mut over_quota = self.live.sources().load().over_quota(&self.store);
         over_quota.retain(|over| is_listed(&over.tenant_id));
+        let mut hazards = self.live.hazards();
+        hazards.retain(|hazard| is_listed(&hazard.tenant));
         let reported = sinks.notes.values().flat_map(|it| &it.filtered_sources);
         let mut all_filtered = self.store.router().state.all_filtered(reported);
         all_filtered.tenants.retain(|name, _| is_listed(name));
@@ -94,6 +96,7 @@ impl Inspector {
             has_uncounted_hooks: store.has_uncounted_hooks(),
             is_delivery_paused: self.dispatcher.is_paused(),
             over_quota,
+            hazards,
             all_filtered,
             records,
             owner,

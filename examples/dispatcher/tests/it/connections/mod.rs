@@ -25,6 +25,7 @@ fn url(port: u16) -> String {
 fn workplace(url: &str, sink: &str) -> Workplace {
     Workplace::new(&format!(
         "http = {{ ip = \"127.0.0.1\", port = 0 }}\nadmin.port = 0\nstore.url = \"{url}\"\n\
+         sources.github.verify.type = 'none'
          sources.github.sinks = [\"main\"]\n[sinks.main]\n{sink}"
     ))
 }

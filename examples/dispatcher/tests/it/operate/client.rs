@@ -73,7 +73,11 @@ async fn defaults_come_from_the_folder_and_the_environment() {
         (&*service.admin, "check", 0),
         (&service.admin, "check -c missing.toml", 1),
         (&service.admin, "tenants list", 0),
-        (&service.admin, "sources create acme own --sink main", 0),
+        (
+            &service.admin,
+            "sources create acme own --provider none --sink main",
+            0,
+        ),
         (&service.admin, "sources show acme own", 0),
         (&service.admin, "sources delete acme own", 0),
         (&service.admin, "source show acme own", 1),
@@ -108,6 +112,7 @@ async fn defaults_come_from_the_folder_and_the_environment() {
 async fn every_command_reads_the_folders_file_by_default() {
     let workplace = Workplace::new(
         "store.url = 'sqlite:hooks.db'
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          sinks.main.kind = 'log'",
     );
@@ -152,6 +157,7 @@ async fn the_service_prints_the_command_that_reloads_it() {
     let workplace = Workplace::new(
         "http = { ip = '127.0.0.1', port = 0 }
          admin.port = 0
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          sinks.main.kind = 'log'",
     );
@@ -172,7 +178,7 @@ async fn a_swap_names_the_sources_that_do_not_follow_it() {
     let server = server_with(&["hooks"]).await;
     let (workplace, service) = serve_with(&server, |config| config).await;
     let api = Api(&service, support::client());
-    api.command("source create acme billing --sink main", 0)
+    api.command("source create acme billing --provider none --sink main", 0)
         .await;
     workplace.write("sinks.json", r#"{"sinks":[{"name":"out","kind":"log"}]}"#);
     let file = workplace.path("sinks.json");
@@ -319,6 +325,7 @@ async fn any_stored_time_and_text_is_printed_safely() {
         "http = { ip = '127.0.0.1', port = 0 }
          admin.port = 0
          store.url = 'sqlite:hooks.db'
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          sinks.main.kind = 'log'",
     );

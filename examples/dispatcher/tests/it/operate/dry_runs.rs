@@ -12,7 +12,7 @@ const SOURCES: &str = "/v1/tenants/acme/sources";
 const SOURCE: &str = "/v1/tenants/acme/sources/own";
 
 fn definition(name: &str, sink: &str) -> Value {
-    json!({"name": name, "sinks": [{"name": sink, "kind": "log"}]})
+    json!({"name": name, "verify": {"type": "none"}, "sinks": [{"name": sink, "kind": "log"}]})
 }
 
 /// The paused tenant `acme` has two pending hooks at its own source, and one at a shared sink.
@@ -145,12 +145,18 @@ async fn a_dry_run_fails_like_the_real_request() {
     let shop = Shop::start("[tenants.fixed]\nsinks = ['main']").await;
     let api = with_backlog(&shop).await;
     let valid = || definition("own", "out");
-    let misplaced = json!({"dry_run": true, "sinks": [{"kind": "log"}]});
+    let misplaced =
+        json!({"dry_run": true, "verify": {"type": "none"}, "sinks": [{"kind": "log"}]});
     for (method, path, body, status) in [
         (Method::POST, "acme/sources", valid(), 409),
         (Method::POST, "acme/sources", definition("a b", "out"), 400),
         (Method::PUT, "acme/sources/missing", valid(), 404),
-        (Method::PUT, "acme/sources/own", json!({"sinks": []}), 400),
+        (
+            Method::PUT,
+            "acme/sources/own",
+            json!({"verify": {"type": "none"}, "sinks": []}),
+            400,
+        ),
         (Method::PUT, "acme/sources/own", misplaced.clone(), 400),
         (Method::DELETE, "acme/sources/own", Value::Null, 409),
         (Method::DELETE, "acme/sources/missing", Value::Null, 404),

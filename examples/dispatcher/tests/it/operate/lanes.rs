@@ -41,6 +41,7 @@ async fn config(store: &str, path: &str, more: &str) -> String {
         "http = {{ ip = '127.0.0.1', port = 0 }}
          admin.port = 0
          store.url = '{store}'
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          tenants = {{ down = {{}}, busy = {{}}, slow = {{}}, good = {{}} }}
          [sinks.main]
@@ -239,7 +240,7 @@ async fn an_enqueued_hook_needs_action_until_its_source_exists() {
 
     workplace.write(
         "dispatcher.toml",
-        &format!("sources.orders.sinks = ['main']\n{config}"),
+        &format!("sources.orders = {{ verify.type = 'none', sinks = ['main'] }}\n{config}"),
     );
     support::signal(&service.child, "-HUP");
     api.until("/v1/status", "/level", json!("ok")).await;

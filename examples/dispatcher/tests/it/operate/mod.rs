@@ -328,11 +328,11 @@ async fn a_source_made_by_the_api_works_at_once_and_after_a_restart_and_shows_no
     assert_eq!(api.post(sources, spec).await.0, 409);
     for (wrong, message) in [
         (
-            json!({"name": "b", "sinks": []}),
+            json!({"name": "b", "verify": {"type": "none"}, "sinks": []}),
             "sinks: name at least one",
         ),
         (
-            json!({"name": "b", "sinks": [{"type": "sqs", "queue_url": "x"}]}),
+            json!({"name": "b", "verify": {"type": "none"}, "sinks": [{"type": "sqs", "queue_url": "x"}]}),
             ".queue_url: expected a URL",
         ),
         (

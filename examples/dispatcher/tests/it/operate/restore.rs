@@ -13,6 +13,7 @@ fn config(keys: &str) -> String {
     format!(
         "http = {{ ip = '127.0.0.1', port = 0 }}
          admin.port = 0
+         sources.shop.verify.type = 'none'
          sources.shop.sinks = ['main']
          sinks.main.kind = 'log'
          [store]

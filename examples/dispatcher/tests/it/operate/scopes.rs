@@ -167,7 +167,7 @@ async fn every_route_requires_exactly_its_scopes() {
 /// Gives the tenant a record of every kind. Returns a function that fills their ids into a path.
 async fn seed(shop: &Shop, tenant: &str) -> impl Fn(&str) -> String + use<> {
     let api = api(shop, "");
-    let source = json!({"name": "own", "sinks": [{"name": "out", "kind": "log"}]});
+    let source = json!({"name": "own", "verify": {"type": "none"}, "sinks": [{"name": "out", "kind": "log"}]});
     assert_eq!(
         api.post(&format!("/v1/tenants/{tenant}/sources"), source)
             .await
@@ -224,11 +224,11 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
     .await;
     let (own, foreign) = (seed(&shop, "acme").await, seed(&shop, "globex").await);
     let (full, limited, several) = (api(&shop, ""), api(&shop, &one), api(&shop, &two));
-    for (api, expected) in [(&full, true), (&limited, false)] {
+    for api in [&full, &limited] {
         let (_, hook) = api
             .ask(reqwest::Method::GET, &own("/v1/hooks/{id}"), Value::Null)
             .await;
-        assert_eq!(hook.to_string().contains("secret-of-the-proxy"), expected);
+        assert!(!hook.to_string().contains("secret-of-the-proxy"), "{hook}");
     }
 
     for Route {
@@ -345,7 +345,7 @@ async fn no_suggestion_or_warning_shows_another_tenant_to_a_limited_token() {
         "assume_role": {"role_arn": "arn:aws:iam::123456789012:role/a", "external_id": "same"},
     });
     for (tenant, name) in [("org2", "sales"), ("org1", "billing")] {
-        let source = json!({"name": name, "sinks": [format!("to-{tenant}"), queue]});
+        let source = json!({"name": name, "verify": {"type": "none"}, "sinks": [format!("to-{tenant}"), queue]});
         let path = format!("/v1/tenants/{tenant}/sources");
         let (status, body) = api(&shop, "").post(&path, source).await;
         assert_eq!(status, 201, "{body}");

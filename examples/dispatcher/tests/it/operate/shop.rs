@@ -44,6 +44,7 @@ impl Shop {
              dispatch.retry.base_ms = 300000
 
              [sources.shop]
+             verify.type = 'none'
              trust_url_tenant = true
              dedupe.json = 'id'
              event_type.json = 'type'

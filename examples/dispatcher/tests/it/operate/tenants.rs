@@ -134,6 +134,7 @@ async fn a_deleted_sources_backlog_is_dead_lettered_before_the_response() {
     let api = Api(&service, support::client());
     let source = json!({
         "name": "shop",
+        "verify": {"type": "none"},
         "sinks": [queue_sink(&server, "out")],
         "retry": {"base_ms": 600_000, "max_ms": 600_000},
     });
@@ -162,7 +163,7 @@ async fn broken_tenants_and_sources_are_listed_with_the_cause() {
     .await;
     api.post(
         "/v1/tenants/globex/sources",
-        json!({"name": "shop", "sinks": sinks}),
+        json!({"name": "shop", "verify": {"type": "none"}, "sinks": sinks}),
     )
     .await;
     service.child.kill().await.unwrap();

@@ -28,6 +28,7 @@ async fn a_canary_that_renames_a_sink_shares_its_rate_limit() {
             "http = {{ ip = '127.0.0.1', port = 0 }}
              admin.port = 0
              store.url = '{store}'
+             sources.github.verify.type = 'none'
              sources.github.sinks = ['{name}']
              [sinks.{name}]
              kind = 'http'

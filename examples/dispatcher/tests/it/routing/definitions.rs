@@ -87,5 +87,8 @@ impl Definitions {
 }
 
 fn source(sinks: Value) -> Value {
-    json!({"dedupe": {"json": "key"}, "event_type": {"json": "type"}, "sinks": sinks})
+    json!({
+        "verify": {"type": "none"}, "dedupe": {"json": "key"}, "event_type": {"json": "type"},
+        "sinks": sinks,
+    })
 }

@@ -17,6 +17,7 @@ const CONFIG: &str = r#"
 http = { ip = "127.0.0.1", port = 0 }
 admin.port = 0
 sinks.main.kind = "log"
+sources.github.verify.type = 'none'
 sources.github.sinks = ["main"]
 "#;
 

@@ -195,6 +195,7 @@ retry = {{ base_ms = 1, max_ms = 20, max_attempts = 4 }}
 [sinks.main]
 {}
 [sources.github]
+verify.type = "none"
 sinks = ["main"]
 "#,
         sqs_sink(queue_url)

@@ -196,7 +196,8 @@ async fn a_pause_follows_an_unnamed_sink_to_its_new_destination() {
         .await;
     host.send("acme/own", "before").await;
 
-    host.put_sinks("/v1/tenants/acme/sources/own", sinks("new"))
+    let source = json!({"verify": {"type": "none"}, "sinks": sinks("new")});
+    host.call(Method::PUT, "/v1/tenants/acme/sources/own", source, 200)
         .await;
     host.send("acme/own", "after").await;
     let sample = json!({"source": "acme.own"});

@@ -59,7 +59,7 @@ async fn backlogs_follow_the_changes_between_two_runs() {
         let sinks = ["main", "old", "new"]
             .map(|name| format!("[sinks.{name}]\n{}", sqs_sink(&sqs.queue_url(name))));
         format!(
-            "store.url = '{store}'\nsources.shop.sinks = ['main']\n{rest}\n{}",
+            "store.url = '{store}'\nsources.shop = {{ verify.type = 'none', sinks = ['main'] }}\n{rest}\n{}",
             sinks.join("\n")
         )
     };

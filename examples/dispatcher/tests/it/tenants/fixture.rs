@@ -37,6 +37,7 @@ port = 0
 [sinks.main]
 {sink}
 [sources.shop]
+verify.type = "none"
 event_type = {{ json = "type" }}
 sinks = ["main"]
 [store]
@@ -144,7 +145,11 @@ url = "{store}"
         self.call(Method::DELETE, path, Value::Null, status).await
     }
 
-    pub(crate) async fn create_source(&self, spec: Value) -> Value {
+    /// Without `provider` or `verify`, the source accepts every request.
+    pub(crate) async fn create_source(&self, mut spec: Value) -> Value {
+        if spec["provider"].is_null() && spec["verify"].is_null() {
+            spec["verify"] = json!({"type": "none"});
+        }
         self.call(Method::POST, "/v1/tenants/acme/sources", spec, 201)
             .await
     }

@@ -13,7 +13,7 @@ const BILLING: &str = "/v1/tenants/acme/sources/billing";
 
 async fn a_source_without_sinks_needs_those_of_its_tenant() {
     let host = Host::start("").await;
-    let source = json!({"name": "billing"});
+    let source = json!({"name": "billing", "verify": {"type": "none"}});
     let error = host.call(Method::POST, SOURCES, source.clone(), 400).await;
     has(&error["message"].to_string(), "tenants set");
 
@@ -25,7 +25,7 @@ async fn a_source_without_sinks_needs_those_of_its_tenant() {
         "sinks again: `acme.billing`",
     );
     host.send("acme/billing", "1").await;
-    let edit = json!({"on_verify_failure": "quarantine"});
+    let edit = json!({"verify": {"type": "none"}, "on_verify_failure": "quarantine"});
     host.call(Method::PUT, BILLING, edit, 200).await;
 
     let alarm = async || {
@@ -74,7 +74,7 @@ async fn a_source_that_bypasses_its_tenants_sinks_gets_a_warning() {
     let host = Host::start("").await;
     host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
 
-    let source = json!({"name": "billing", "sinks": ["main"]});
+    let source = json!({"name": "billing", "verify": {"type": "none"}, "sinks": ["main"]});
     let dry_run = format!("{SOURCES}?dry_run=true");
     let preview = host.call(Method::POST, &dry_run, source.clone(), 200).await;
     for change in [preview, host.create_source(source).await] {
@@ -92,7 +92,8 @@ async fn a_source_that_loses_its_sinks_by_omission_gets_a_warning() {
         .await;
 
     for had_sinks in [true, false] {
-        let change = host.call(Method::PUT, BILLING, json!({}), 200).await;
+        let source = json!({"verify": {"type": "none"}});
+        let change = host.call(Method::PUT, BILLING, source, 200).await;
         let is_warned = change.to_string().contains("sinks: is not set");
         assert_eq!(is_warned, had_sinks, "{change}");
     }

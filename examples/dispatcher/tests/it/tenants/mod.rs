@@ -16,6 +16,8 @@ mod reload;
 mod removal;
 mod reuse;
 mod secrets;
+mod signatures;
 mod status;
 mod steering;
 mod trust;
+mod verification;

@@ -128,7 +128,8 @@ http = {{ ip = "127.0.0.1", port = 0, drain_delay_ms = 0 }}
 admin.port = 0
 store.url = "{store}"
 dispatch.retry = {{ base_ms = 100, max_ms = 500, max_attempts = 10000 }}
-sources.github = {{ trust_url_tenant = true, sinks = ["app"] }}
+sources.github = {{ verify.type = "none", trust_url_tenant = true, sinks = ["app"] }}
+sources.rare.verify.type = 'none'
 sources.rare.sinks = ["app"]
 sinks.app = {{ kind = "http", url = "{url}/app", allow_private = true }}
 "#
@@ -240,7 +241,8 @@ async fn a_failed_reload_of_any_node_and_a_dead_notification_sink_are_reported()
     let endpoints = Arc::<Endpoints>::default();
     let url = endpoints.serve().await;
     let (workplace, config, nodes) = start(&format!(
-        "sources.github.sinks = ['app']
+        "sources.github.verify.type = 'none'
+         sources.github.sinks = ['app']
          sinks.app.kind = 'log'
          sinks.ops = {{ kind = 'http', url = '{url}/ops', allow_private = true }}
          sinks.gone = {{ kind = 'http', url = '{url}/gone', allow_private = true }}
@@ -288,7 +290,8 @@ async fn every_node_knows_the_age_of_a_strictly_ordered_lane() {
         .await
         .unwrap();
     let (_workplace, _, nodes) = start(&format!(
-        "sources.github.sinks = ['app']
+        "sources.github.verify.type = 'none'
+         sources.github.sinks = ['app']
          sinks.app = {{ kind = 'http', url = 'http://{address}', allow_private = true, timeout_ms = 300000, ordered = true }}"
     ))
     .await;

@@ -17,8 +17,8 @@ async fn a_reload_reads_secret_files_again() {
         "[admin]\nauth.tokens = [{ token = \"${file:token}\" }]",
     );
     host.edit_file(
-        "[sources.shop]",
-        "[sources.shop]\nverify = { type = \"token\", secret = \"${file:token}\" }",
+        "verify.type = \"none\"",
+        "verify = { type = \"token\", secret = \"${file:token}\" }",
     );
     let tokens = ["the-first-long-token", "the-second-long-token"];
     for current in tokens {

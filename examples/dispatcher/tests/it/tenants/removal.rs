@@ -206,7 +206,10 @@ async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_
 }
 
 async fn an_undeclared_tenant_with_delivered_hooks_can_be_deleted() {
-    let host = Host::start("[sources.open]\ntrust_url_tenant = true\nsinks = ['main']").await;
+    let host = Host::start(
+        "[sources.open]\nverify.type = 'none'\ntrust_url_tenant = true\nsinks = ['main']",
+    )
+    .await;
     host.delete("/v1/tenants/acme", 404).await;
     for path in ["acme/open", "open"] {
         host.send(path, "hook").await;

@@ -26,7 +26,7 @@ async fn a_replay_to_a_sink_respects_its_filter_and_its_tenant() {
     let sink = |name: &str| format!("[sinks.{name}]\n{}\n", sqs_sink(&host.sqs.queue_url(name)));
     let more = format!(
         "{}{}[tenants.globex]\nsinks = ['other']\n\
-         [sources.crm]\ntenant = 'globex'\nsinks = ['other']\n[store]",
+         [sources.crm]\nverify.type = 'none'\ntenant = 'globex'\nsinks = ['other']\n[store]",
         sink("other"),
         sink("old")
     );
@@ -75,7 +75,7 @@ async fn an_unreadable_body_can_be_dead_lettered_at_the_sinks_whose_filters_need
         json!({"json.account": "a"}),
     );
     let sinks = json!([filtered, host.sink("all", "other")]);
-    host.create_source(json!({"name": "own", "on_unreadable": "dead_letter", "sinks": sinks}))
+    host.create_source(json!({"name": "own", "sinks": sinks}))
         .await;
     host.send("acme/own", "not JSON").await;
     host.wait_for("/v1/dlq", "total", json!(1)).await;
@@ -161,7 +161,11 @@ async fn a_pause_passes_to_a_sink_that_the_file_had_only_defined() {
 
 async fn a_resend_takes_only_its_own_hook_from_a_paused_backlog() {
     let mut host = Host::start("").await;
-    replace_paused_sink(&mut host, "[sources.crm]\nsinks = ['next']").await;
+    replace_paused_sink(
+        &mut host,
+        "[sources.crm]\nverify.type = 'none'\nsinks = ['next']",
+    )
+    .await;
     let hooks = host.get("/v1/hooks").await;
     let path = |index: usize| {
         format!(

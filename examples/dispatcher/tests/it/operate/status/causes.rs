@@ -32,6 +32,7 @@ async fn config() -> String {
         "http = {{ ip = '127.0.0.1', port = 0, drain_delay_ms = 0 }}
          admin.port = 0
          store.url = '{}'
+         sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
          sinks.main = {{ kind = 'http', allow_private = true, concurrency = 1, timeout_ms = 300000, url = 'http://{mock}/echo' }}
          ",
@@ -75,7 +76,7 @@ async fn the_requests_for_an_erased_tenant_need_no_action() {
     let api = api(&service);
     let sinks = json!({"sinks": [{"name": "out", "kind": "log"}]});
     api.ask(Method::PUT, "/v1/tenants/acme/sinks", sinks).await;
-    let source = json!({"name": "own", "sinks": [{"kind": "log"}]});
+    let source = json!({"name": "own", "verify": {"type": "none"}, "sinks": [{"kind": "log"}]});
     api.post("/v1/tenants/acme/sources", source).await;
     let paths = ["acme/github", "acme/own", "acme.own"];
     for path in paths {
@@ -100,7 +101,7 @@ async fn the_requests_for_an_erased_tenant_need_no_action() {
 
 async fn a_removed_source_is_critical_until_it_is_restored() {
     let without = config().await;
-    let with = format!("{without}sources.shop.sinks = ['main']");
+    let with = format!("{without}sources.shop = {{ verify.type = 'none', sinks = ['main'] }}");
     let (workplace, mut service) = start(&with).await;
     assert_eq!(send(&api(&service), "shop", "200").await, 201);
     api(&service).until("/v1/sinks", "/waiting", json!(0)).await;
@@ -115,8 +116,13 @@ async fn a_removed_source_is_critical_until_it_is_restored() {
 
 async fn the_404s_of_a_rollout_need_action_only_if_the_new_file_causes_them() {
     let config = config().await;
-    let (old_workplace, mut old) = start(&format!("{config}sources.lost.sinks = ['main']")).await;
-    let newer = format!("{config}sources.shop.sinks = ['main']\ntenants.acme = {{}}");
+    let (old_workplace, mut old) = start(&format!(
+        "{config}sources.lost = {{ verify.type = 'none', sinks = ['main'] }}"
+    ))
+    .await;
+    let newer = format!(
+        "{config}sources.shop = {{ verify.type = 'none', sinks = ['main'] }}\ntenants.acme = {{}}"
+    );
     let (_workplace, new) = start(&newer).await;
     // The status shows the rollout before the old node has recorded its start.
     old.says("waiting for all nodes to have the same routes")
