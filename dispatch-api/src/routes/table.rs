@@ -294,7 +294,7 @@ pub fn with_sinks_of_tenant(mut table: RouteTable, source_id: &str) -> RouteTabl
     table
 }
 
-/// Makes a dispatcher withhold the signatures of a source that is in the table.
+/// Makes the engines withhold the signatures of a source that is in the table.
 #[must_use]
 pub fn with_signature_headers(
     mut table: RouteTable,

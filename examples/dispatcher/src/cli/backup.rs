@@ -9,7 +9,7 @@ use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, t
 use crate::cli::args::StoreArgs;
 use crate::cli::client::output::time;
 use crate::cli::plural::counted;
-use crate::config::{DEFAULT_STORE, store_keys, store_url, warn_of_second_store};
+use crate::config::{DEFAULT_STORE, store_keys, store_url, reject_second_store};
 use crate::model::ConfigKey;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
 use crate::store::{Location, SecretsKeys};
@@ -202,7 +202,7 @@ fn location(args: StoreArgs) -> Result<Location, Error> {
         _ => {
             let location = Location::File(url.strip_prefix("sqlite:").unwrap_or(&url).into());
             if let Some(config) = config {
-                warn_of_second_store(config, &location);
+                reject_second_store(config, &location).map_err(Error::Config)?;
             }
             Ok(location)
         }

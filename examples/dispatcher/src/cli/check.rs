@@ -8,7 +8,7 @@ use dispatch_api::routes::{NamedSink, SinkGuard, TenantRoutes};
 use futures_util::future::join_all;
 use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, verdict, warn};
 
-use crate::config::{Config, ConfigFile, Definitions, SinkFactory, default_store};
+use crate::config::{Config, ConfigFile, Definitions, SinkFactory, default_store, reject_second_store};
 use crate::reload::{CheckStatus, SinkCheck, check_labelled, check_sinks};
 use crate::status::text::names;
 use crate::{notify, store};
@@ -19,6 +19,10 @@ pub(super) async fn run(path: &Path, live: bool, registry: &Registry) -> Exit {
         Err(problems) => return could_not_start(&problems_in(path, &problems)),
     };
     config.warn(path);
+    let location = config.store.clone().unwrap_or_else(default_store).location;
+    if let Err(problem) = reject_second_store(path, &location) {
+        return could_not_start(&problem);
+    }
     if let Some(settings) = &config.store {
         store::warn_about_path(&settings.location);
         if live && let Err(problem) = store::check_connection(&settings.location).await {

@@ -35,7 +35,7 @@ pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
 pub(crate) use self::store::{
-    DEFAULT_STORE, default_store, store_keys, store_url, warn_of_second_store,
+    DEFAULT_STORE, default_store, store_keys, store_url, reject_second_store,
 };
 pub(crate) use self::unchanged::restore_sinks;
 use crate::claim_check::ClaimSettings;

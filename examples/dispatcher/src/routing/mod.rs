@@ -56,6 +56,7 @@ pub(crate) use self::node::{
 };
 pub(crate) use self::rules::again::{ReplayAction, Unroutable};
 pub(crate) use self::rules::agreement::{Peer, Peers, Presence, Role};
+pub(crate) use self::rules::decide::unreadable;
 pub(crate) use self::table::active::Active;
 pub(crate) use self::table::legacy::History;
 pub(crate) use self::table::log::{Author, Commit, Epoch, RouteChanges};

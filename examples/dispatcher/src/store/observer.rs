@@ -11,7 +11,7 @@ use super::sql::decode_spec;
 use super::sqlite::{self, Reading};
 use super::{Location, Settings};
 use crate::database::Statement;
-use crate::model::{ConfigKey, ConfigRow, Result, StoreError};
+use crate::model::{ConfigKey, ConfigRow, Ending, Result, StoreError};
 use crate::routing::{Active, Route, RouteChanges};
 
 /// Names and types the columns of [`PARTS`].
@@ -35,7 +35,7 @@ const PARTS: [(&str, &str); 12] = [
         "tenant_pauses",
         "'paused_tenant', tenant, NULL, NULL, 0 FROM {}",
     ),
-    ("ended_tenants", "'ending', tenant, NULL, NULL, at FROM {}"),
+    ("ended_tenants", "'ending', tenant, CAST(epoch AS text), NULL, at FROM {}"),
     ("inputs", "'input', input, NULL, NULL, 0 FROM {}"),
     (
         "route_log",
@@ -57,6 +57,8 @@ const SERVED_BY_HOOKS: &str = r#"'served', '', NULL, NULL, 0 WHERE EXISTS(
 pub(crate) struct Observed {
     /// It is the store of a service, and not only of `send` or of an embedder.
     pub(crate) is_served: bool,
+    /// `serve` has stored its routes there. Pauses alone do not show that.
+    pub(crate) has_served_routes: bool,
     /// Opening it would migrate it.
     pub(crate) is_outdated: bool,
     /// The API-managed tenants and sources.
@@ -67,6 +69,8 @@ pub(crate) struct Observed {
     pub(crate) with_own_sinks: BTreeSet<String>,
     /// When each name was last deleted, or used again afterwards.
     pub(crate) endings: BTreeMap<String, i64>,
+    /// The deleted names that have not been reused.
+    pub(crate) vacant: BTreeSet<String>,
     pub(crate) paused_tenants: BTreeSet<String>,
     /// By their names in the active routes.
     pub(crate) paused_sinks: BTreeSet<String>,
@@ -138,6 +142,7 @@ impl Observer {
         };
 
         let (mut changed_at, mut names, mut paused) = (BTreeMap::new(), HashMap::new(), Vec::new());
+        let mut endings = Vec::new();
         for row in &reading.rows {
             let (id, name): (String, Option<String>) = (row.get("id")?, row.get("name")?);
             let key = ConfigKey {
@@ -164,11 +169,19 @@ impl Observer {
                 }
                 "name" => names.extend(name.map(|name| (id, name))),
                 "own_sinks" => _ = observed.with_own_sinks.insert(id),
-                "ending" => _ = observed.endings.insert(id, row.get("number")?),
+                "ending" => {
+                    let ending = Ending {
+                        last_hook: 0,
+                        at: row.get("number")?,
+                        epoch: name.and_then(|it| it.parse().ok()).unwrap_or(i64::MAX),
+                    };
+                    endings.push((id.as_str().into(), ending));
+                    observed.endings.insert(id, ending.at);
+                }
                 "paused_sink" => paused.push(id),
                 "paused_tenant" => _ = observed.paused_tenants.insert(id),
                 "input" => _ = observed.unfinished_inputs.insert(id),
-                _ => observed.is_served = true,
+                _ => observed.has_served_routes = true,
             }
         }
 
@@ -179,8 +192,12 @@ impl Observer {
         let mut active = Active::default();
         active.apply(RouteChanges {
             routes: observed.routes.clone(),
+            endings,
             ..RouteChanges::default()
         });
+        let known = observed.endings.keys().chain(active.table.tenants());
+        observed.vacant = known.filter(|it| active.is_vacant(it)).cloned().collect();
+
         // The service deletes such a definition, unless it is stopped or of an earlier release.
         observed
             .definitions
@@ -200,7 +217,8 @@ impl Observer {
         // Before `sink_names`, a sink's id was its name.
         let name_of = |id| names.remove(&id).unwrap_or(id);
         observed.paused_sinks = paused.into_iter().map(name_of).collect();
-        observed.is_served |= self.settings.location.is_shared()
+        observed.is_served = observed.has_served_routes
+ || self.settings.location.is_shared()
             || !observed.definitions.is_empty()
             || !observed.paused_sinks.is_empty()
             || !observed.paused_tenants.is_empty();

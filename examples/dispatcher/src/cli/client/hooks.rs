@@ -84,7 +84,8 @@ pub(super) async fn explain(api: &Api, args: SampleArgs) -> Result<Output> {
         let verdict = match (sink.selected, sink.undecided) {
             (true, false) => "selected",
             (true, true) => "selected, because its filter cannot read the body",
-            (false, _) => "filtered",
+            (false, true) => "dead-lettered, because its filter cannot read the body",
+            (false, false) => "filtered",
         };
         [sink.sink.clone(), verdict.to_owned()]
     });

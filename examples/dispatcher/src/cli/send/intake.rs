@@ -1,6 +1,5 @@
 //! Parses and routes the hooks of the input, and stores them in order.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use super::report::Read;
 use super::tenants::Tenants;
 use crate::ingest::Source;
 use crate::model::SharedId;
+use crate::routing::unreadable;
 use crate::store::{Kept, Key, NewHook, Position, StoreError};
 
 /// Reading pauses while more deliveries than this are pending.
@@ -30,7 +30,6 @@ const MAX_PENDING: i64 = 1_000_000;
 const MAX_BATCH_HOOKS: usize = 512;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 const DEDUPE_WINDOW: Duration = Duration::from_secs(3 * 24 * 60 * 60);
-const MAX_UNKNOWN_TENANTS: usize = 20;
 const NO_EVENT_ID: &str = "is not set, and the hook lacks the event id that its source reads, so a \
                            consumer cannot deduplicate it against live traffic";
 
@@ -41,8 +40,6 @@ pub(super) struct Intake {
     outbox: Arc<Reported>,
     diagnostics: Diagnostics,
     id_lines: IdLines,
-    /// The unknown tenants that have been reported by name.
-    unknown: HashSet<String>,
     read: Read,
 }
 
@@ -79,7 +76,6 @@ impl Intake {
             outbox,
             diagnostics: Diagnostics::new(bar),
             id_lines: IdLines::default(),
-            unknown: HashSet::new(),
             read: Read::default(),
         }
     }
@@ -166,11 +162,6 @@ impl Intake {
             Ok(routed) => {
                 let mut warnings = Problems::new();
                 let new = new_hook(hook, routed, source, &mut warnings);
-                if let Some((tenant, source)) = new.envelope.tenant_id().zip(source)
-                    && tenants.is_unknown(tenant, source)
-                {
-                    self.warn_of_tenant(tenant, &mut warnings);
-                }
                 self.diagnostics
                     .accepted(location, &warnings.take_warnings());
                 batch.lines.push(BatchLine {
@@ -189,22 +180,6 @@ impl Intake {
         }
     }
 
-    fn warn_of_tenant(&mut self, tenant: &str, warnings: &mut Problems) {
-        if self.unknown.contains(tenant) {
-            return;
-        }
-        if self.unknown.len() == MAX_UNKNOWN_TENANTS {
-            return warnings.warn("tenant_id", "further tenants are unknown");
-        }
-        self.unknown.insert(tenant.to_owned());
-        let text = format!(
-            "neither the file nor the service's store has a tenant `{}`, so its hooks go to the \
-             sinks of the source",
-            shown(tenant, 64)
-        );
-        warnings.warn("tenant_id", text);
-    }
-
     fn route(
         &self,
         hook: &Hook,
@@ -218,11 +193,15 @@ impl Intake {
         if let Some(only) = hook.only_sink.as_deref() {
             let is_only = |sink: &Arc<str>| &**sink == only;
             routed.sinks.retain(is_only);
+            routed.undecided.retain(is_only);
+            if routed.sinks.is_empty() && !routed.undecided.is_empty() {
+                return Err(unreadable());
+            }
             if routed.sinks.is_empty() && !routed.skipped.iter().any(is_only) {
                 return Err(sink_not_routed(only));
             }
         }
-        tenants.check_sinks(&routed.sinks)?;
+        tenants.check_sinks(&routed)?;
         Ok(routed)
     }
 

@@ -27,7 +27,8 @@
 //! |---|---|
 //! | `TenantPaused`, `SinkPaused` | The tenant, or one of the hook's sinks, is paused |
 //! | `BrokenDefinition` | The stored tenant or source cannot be decrypted or built |
-//! | `TenantRemoved` | The tenant had its own sinks and is no longer defined, or it was deleted after the hook's `received_at` or during the run |
+//! | `UnknownTenant` | The tenant is not declared, and the source lacks `trust_url_tenant` |
+//! | `TenantRemoved` | The tenant had its own sinks and is no longer defined, or its name is deleted, or it was deleted after the hook's `received_at` or during the run |
 //!
 //! The run follows changes through the admin API within about a second. A swap moves its pending
 //! deliveries, and a pause holds them. It reads the configuration file only once, and warns if the
@@ -35,8 +36,12 @@
 //!
 //! # Resuming
 //!
-//! The run only reads a configured store that is in use, has an older format, has anything paused
-//! or broken, or is PostgreSQL. It then warns, and behaves like a run without a store.
+//! With `--progress`, the run has a store of its own in that file, and still follows the service's.
+//! A resumed run first applies the swaps, pauses and deletions that it has missed.
+//!
+//! Otherwise the run is recorded in the configured store. It only reads a store that is in use, has
+//! an older format, has anything paused or broken, or is PostgreSQL. It then warns, and behaves like
+//! a run without a store.
 //!
 //! A resumed run retries its own dead letters, but not those that the service, a replay or an
 //! operator left. Deliveries to sinks that the run lacks stay pending, and make it exit with 3. The
@@ -50,6 +55,7 @@ pub(crate) mod input;
 mod intake;
 mod output;
 mod pipeline;
+mod record;
 mod report;
 mod service;
 mod tenants;
@@ -74,7 +80,7 @@ use super::args::SendArgs;
 use super::serve;
 use crate::admin;
 use crate::claim_check;
-use crate::config::{Config, default_store, warn_of_second_store};
+use crate::config::{Config, default_store, reject_second_store};
 use crate::health::Health;
 use crate::http::auth::Access;
 use crate::store::{Sqlite, Store};
@@ -156,7 +162,7 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
     config.warn(path);
 
     let store = config.store.clone().unwrap_or_else(default_store);
-    warn_of_second_store(path, &store.location);
+    reject_second_store(path, &store.location)?;
     if config.settings.paused {
         return Err(
             "`send` would never finish with `dispatch.paused = true`: remove that setting, or use \
@@ -165,7 +171,8 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
         );
     }
 
-    let (service, sqlite) = Service::open(config, &Input::name_of(&args.input)).await?;
+    let (input, progress) = (Input::name_of(&args.input), args.progress.as_deref());
+    let (service, sqlite) = Service::open(config, &input, progress).await?;
     if let Some(claims) = &service.config.claim_check {
         let store = Store::Sqlite(sqlite.clone());
         claim_check::reserve(claims, &store, &service.routes).await;

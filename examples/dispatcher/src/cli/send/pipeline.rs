@@ -13,6 +13,7 @@ use super::dead_letters::DeadLetters;
 use super::input::Input;
 use super::intake::Intake;
 use super::output::{Reported, Writer};
+use super::record::Record;
 use super::report::{Summary, progress_bar};
 use super::service::Service;
 use crate::cli::plural::counted;
@@ -64,7 +65,7 @@ pub(super) async fn send(
             dead_letters: output.dead_letters,
             bar: bar.clone(),
             stop: stop.clone(),
-            is_lasting: config.store.is_some(),
+            is_lasting: service.record != Record::Memory,
             foreign_dead_letters: store.counts().dead,
             summary: Summary::default(),
         }),
@@ -73,7 +74,7 @@ pub(super) async fn send(
     let services = config.services.clone();
     let (for_dispatcher, mut settings) = (Arc::clone(&outbox), config.settings.clone());
     // What waits for a queue to be repaired has to last until then.
-    settings.breaker = config.store.is_some();
+    settings.breaker = service.record != Record::Memory;
     let dispatcher = Dispatcher::new(
         for_dispatcher,
         Arc::clone(&routes),

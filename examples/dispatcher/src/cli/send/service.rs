@@ -1,7 +1,8 @@
-//! Chooses the store of a run, and follows the changes of the service's store during it.
+//! Follows the changes of the service's store during a run.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use host_common::terminal;
 use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
 
+use super::record::{self, Found, Record};
 use super::tenants::Tenants;
 use crate::config::{Config, default_store};
-use crate::store::{Backend, Observer, Settings, Sqlite, StoreError};
+use crate::store::{Backend, Observer, Sqlite, StoreError};
 
 /// How long a replaced sink may take to finish its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,8 +25,8 @@ const POLL_SHARE: u32 = 20;
 
 /// The configuration of a run: its file, and what the service has stored.
 pub(super) struct Service {
-    /// Its `store` is absent unless the run writes to that store.
     pub(super) config: Config,
+    pub(super) record: Record,
     pub(super) routes: Arc<TenantRoutes>,
     pub(super) tenants: Arc<ArcSwap<Tenants>>,
     observer: Observer,
@@ -32,7 +34,11 @@ pub(super) struct Service {
 
 impl Service {
     /// Also opens the store in which the run keeps the hooks of `input`.
-    pub(super) async fn open(mut config: Config, input: &str) -> Result<(Self, Sqlite), String> {
+    pub(super) async fn open(
+        mut config: Config,
+        input: &str,
+        progress: Option<&Path>,
+    ) -> Result<(Self, Sqlite), String> {
         let mut observer = Observer::new(config.store.clone().unwrap_or_else(default_store));
         let observed = observer.poll().await.map_err(|error| {
             let location = observer.location();
@@ -43,46 +49,32 @@ impl Service {
         })?;
 
         let observed = observed.unwrap_or_default();
-        let (is_served, is_outdated) = (observed.is_served, observed.is_outdated);
-        let is_unfinished = observed.unfinished_inputs.contains(input);
-        let tenants = Tenants::load(&mut config, observed, None);
-        if !is_served && config.store.is_some() {
-            warn_of_default_store().await;
-        }
-
-        let mut store = None;
-        if let Some(settings) = config.store.take() {
-            let location = &settings.location;
-            let opened = if location.is_shared() {
-                Err(location.describe("`send` stores hooks only in SQLite"))
-            } else if is_served && is_outdated {
-                Err(location.describe("has an older format, which only `serve` migrates"))
-            } else if tenants.holds_deliveries() {
-                Err(location.describe("has a paused or broken tenant, source or sink"))
-            } else {
-                Sqlite::open(&settings, &config.services)
-            };
-            match opened {
-                Ok(opened) => (store, config.store) = (Some(opened), Some(settings)),
-                Err(cause) if is_unfinished => {
-                    return Err(format!("cannot resume the interrupted run: {cause}"));
-                }
-                Err(cause) if is_served || location.is_shared() => terminal::warn(&format!(
-                    "this run follows the store's tenants, but is not recorded there and cannot \
-                     be resumed ({cause})"
-                )),
-                Err(cause) => return Err(cause),
-            }
-        }
-
-        let store = match store {
-            Some(store) => store,
-            None => Sqlite::open(&Settings::default(), &config.services)?,
+        let mut found = Found {
+            is_served: observed.is_served,
+            is_outdated: observed.is_outdated,
+            is_unfinished: observed.unfinished_inputs.contains(input),
+            holds_deliveries: false,
         };
+        if !found.is_served && config.store.is_some() {
+            record::reject_default_store().await?;
+        }
+        let mut tenants = Tenants::load(&mut config, observed, None);
+        found.holds_deliveries = tenants.holds_deliveries();
+
+        let (record, store) = match progress {
+            Some(path) => (Record::Progress, record::open_progress(path, &config).await?),
+            None => record::open_configured(&config, &found)?,
+        };
+        if record == Record::Progress {
+            let resumed = resume(&store, &mut tenants).await;
+            resumed.map_err(|error| format!("--progress: {}", cause(&error)))?;
+        }
+
         let service = Self {
             routes: Arc::new(TenantRoutes::new(std::mem::take(&mut config.routes))),
             tenants: Arc::new(ArcSwap::from_pointee(tenants)),
             config,
+            record,
             observer,
         };
         Ok((service, store))
@@ -90,7 +82,7 @@ impl Service {
 
     /// Applies the service's changes to the routes, and to the deliveries in the run's `store`.
     pub(super) async fn follow(&mut self, store: &dyn Backend, bar: &ProgressBar) -> Infallible {
-        if self.config.store.is_some() {
+        if self.record == Record::Configured {
             // The run has locked the store.
             return std::future::pending().await;
         }
@@ -153,23 +145,7 @@ impl Service {
                 .drain(Instant::now() + DRAIN_TIMEOUT),
         );
 
-        // Routing passes a pause on to a successor, so the store may have others than `old`.
-        let paused = store.paused_tenants().await?.into_keys();
-        let paused = BTreeSet::from_iter(paused.map(|tenant| tenant.to_string()));
-        for tenant in paused.symmetric_difference(&new.paused) {
-            store
-                .set_tenant_paused(tenant, new.paused.contains(tenant))
-                .await?;
-        }
-
-        let sinks = store.overview().await?.sinks.into_iter();
-        let paused = sinks.filter(|sink| sink.paused_at.is_some());
-        let paused = BTreeSet::from_iter(paused.map(|sink| sink.name.to_string()));
-        for sink in paused.symmetric_difference(&new.paused_sinks) {
-            store
-                .set_paused(sink, new.paused_sinks.contains(sink))
-                .await?;
-        }
+        copy_pauses(store, &new).await?;
 
         if !old.file_routes.is_empty() && new.file_routes != old.file_routes {
             let text = "the service has loaded a file with other routes, and this run keeps those \
@@ -178,32 +154,54 @@ impl Service {
         }
         let tenants = new.paused.difference(&old.paused);
         for name in tenants.chain(new.paused_sinks.difference(&old.paused_sinks)) {
-            let text = format!(
-                "the service has paused `{}`: its pending deliveries wait until it is resumed",
-                terminal::escape(name)
-            );
-            bar.suspend(|| terminal::warn(&text));
+            bar.suspend(|| terminal::warn(&pause_warning(name)));
         }
         Ok(())
     }
 }
 
-/// A run with a store of its own does not follow the service that runs in its folder.
-async fn warn_of_default_store() {
-    let mut observer = Observer::new(default_store());
-    // That store may belong to another service, so an error must not stop the run.
-    if let Ok(Some(found)) = observer.poll().await
-        && found.is_served
-        && !(found.definitions.is_empty()
-            && found.paused_tenants.is_empty()
-            && found.paused_sinks.is_empty())
-    {
-        terminal::warn(&format!(
-            "this run has a store of its own, and does not follow the tenants and pauses of {}; \
-             remove `[store]` to follow them",
-            observer.location()
-        ));
+/// Applies to the hooks of an earlier run what the service has changed since they were read.
+async fn resume(store: &Sqlite, tenants: &mut Tenants) -> Result<(), StoreError> {
+    let Some(began_at) = store.first_accepted_at().await? else {
+        return Ok(());
+    };
+
+    for tenant in tenants.delete_since(began_at) {
+        store.end_tenant(tenant).await?;
     }
+    store.router().refresh().await?;
+    copy_pauses(store, tenants).await?;
+
+    for name in tenants.paused.iter().chain(&tenants.paused_sinks) {
+        terminal::warn(&pause_warning(name));
+    }
+    Ok(())
+}
+
+/// Routing passes a pause on to a successor, so the store may have any others.
+async fn copy_pauses(store: &dyn Backend, tenants: &Tenants) -> Result<(), StoreError> {
+    let paused = store.paused_tenants().await?.into_keys();
+    let paused = BTreeSet::from_iter(paused.map(|tenant| tenant.to_string()));
+    for tenant in paused.symmetric_difference(&tenants.paused) {
+        store
+            .set_tenant_paused(tenant, tenants.paused.contains(tenant))
+            .await?;
+    }
+
+    let sinks = store.overview().await?.sinks.into_iter();
+    let paused = sinks.filter(|sink| sink.paused_at.is_some());
+    let paused = BTreeSet::from_iter(paused.map(|sink| sink.name.to_string()));
+    for sink in paused.symmetric_difference(&tenants.paused_sinks) {
+        store
+            .set_paused(sink, tenants.paused_sinks.contains(sink))
+            .await?;
+    }
+    Ok(())
+}
+
+fn pause_warning(name: &str) -> String {
+    let name = terminal::escape(name);
+    format!("the service has paused `{name}`: its pending deliveries wait until it is resumed")
 }
 
 /// The message of an error, without the words that every store error begins with.

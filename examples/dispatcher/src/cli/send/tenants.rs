@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use dispatch_api::__private::Membership;
 use dispatch_api::plugin::shown;
-use dispatch_api::routes::{RouteId, TenantRoutes, no_route};
+use dispatch_api::routes::{RouteId, Routed, TenantRoutes, no_route};
 use dispatch_api::{Envelope, SinkError};
 
 use crate::config::managed::{Compiler, source_id};
@@ -29,6 +30,8 @@ pub(super) struct Tenants {
     lost: BTreeSet<String>,
     /// When each name was last deleted, or used again afterwards.
     endings: BTreeMap<String, i64>,
+    /// The deleted names that have not been reused.
+    vacant: BTreeSet<String>,
     /// The tenants that were deleted during the run.
     deleted: BTreeSet<String>,
     /// The active routes of the service's file.
@@ -94,6 +97,7 @@ impl Tenants {
             broken: broken.collect(),
             lost,
             endings: observed.endings,
+            vacant: observed.vacant,
             deleted: BTreeSet::new(),
             file_routes,
             paused: observed.paused_tenants,
@@ -110,6 +114,13 @@ impl Tenants {
         let deleted = Vec::from_iter(changed.map(|(name, _)| name.clone()));
         self.deleted = earlier.deleted.iter().chain(&deleted).cloned().collect();
         deleted
+    }
+
+    /// Continues a run that began at this time. Returns the tenants that have been deleted since.
+    pub(super) fn delete_since(&mut self, began_at: i64) -> &BTreeSet<String> {
+        let later = self.endings.iter().filter(|(_, at)| **at >= began_at);
+        self.deleted = later.map(|(name, _)| name.clone()).collect();
+        &self.deleted
     }
 
     /// Whether a delivery in the service's store could stay pending forever.
@@ -146,12 +157,16 @@ impl Tenants {
             .or(self.has_default_route.then_some(DEFAULT_TENANT))
     }
 
-    /// Whether `serve` would respond with 404 to a request for this tenant and source.
-    pub(super) fn is_unknown(&self, tenant: &str, source: &Source) -> bool {
-        matches!(
-            self.sources.get(Some(tenant), source.id()),
-            Err(NoEndpoint::Unknown)
-        )
+    fn membership(&self, tenant: &str, source: &Source) -> Membership {
+        if self.vacant.contains(tenant) {
+            Membership::Deleted
+        } else if self.lost.contains(tenant) && source.tenant().is_none() {
+            Membership::Removed
+        } else if self.sources.declares(tenant, source) {
+            Membership::Declared
+        } else {
+            Membership::Undeclared
+        }
     }
 
     /// Fails if the service would not deliver a hook of this tenant and source now.
@@ -162,10 +177,11 @@ impl Tenants {
     ) -> Result<(), SinkError> {
         let tenant = TenantKey::of_hook(hook).name();
         let ending = self.endings.get(tenant);
-        if self.deleted.contains(tenant) || ending.is_some_and(|at| hook.received_at() < *at) {
+        let is_earlier = ending.is_some_and(|at| hook.received_at() < *at);
+        if !self.vacant.contains(tenant) && (self.deleted.contains(tenant) || is_earlier) {
             let text = format!(
                 "the hook belongs to a tenant `{tenant}` that was deleted: if it is meant for a later \
-                 tenant with this name, send it again without `received_at`"
+                 tenant with this name, send it again in a new run, without `received_at`"
             );
             return Err(SinkError::config("TenantRemoved", text));
         }
@@ -178,12 +194,9 @@ impl Tenants {
             return Err(SinkError::config("BrokenDefinition", text));
         }
 
-        if self.lost.contains(tenant) && source.is_some_and(|source| source.tenant().is_none()) {
-            let text = format!(
-                "the service has or had other sinks for tenant `{tenant}`, which is not defined \
-                 here: define it, {SEND_AGAIN}"
-            );
-            return Err(SinkError::config("TenantRemoved", text));
+        if let Some(source) = source {
+            let checked = source.check_tenant(tenant, self.membership(tenant, source));
+            checked.map_err(|denial| denial.error(tenant))?;
         }
 
         if self.paused.contains(tenant) {
@@ -193,11 +206,9 @@ impl Tenants {
         Ok(())
     }
 
-    pub(super) fn check_sinks(&self, sinks: &[Arc<str>]) -> Result<(), SinkError> {
-        match sinks
-            .iter()
-            .find(|sink| self.paused_sinks.contains(&***sink))
-        {
+    pub(super) fn check_sinks(&self, routed: &Routed) -> Result<(), SinkError> {
+        let mut sinks = routed.sinks.iter().chain(&routed.undecided);
+        match sinks.find(|sink| self.paused_sinks.contains(&***sink)) {
             Some(sink) => {
                 let sink = shown(sink, 160);
                 let text = format!("the sink `{sink}` is paused: resume it, {SEND_AGAIN}");

@@ -547,7 +547,6 @@ impl Node {
         new.arrival = Some(arrival);
         *new.selection = Some(Selection {
             routes,
-            undecided: routed.undecided,
         });
         let insert = |placed: NewHook| {
             let request = Request {

@@ -191,8 +191,7 @@ impl World {
                 let routes = node.serving.routes.snapshot();
                 let sinks = routes.route(&hook, &[]).unwrap().sinks;
                 let mut hook = NewHook::new(hook, sinks);
-                let undecided = Vec::new();
-                *hook.selection = Some(Selection { routes, undecided });
+                *hook.selection = Some(Selection { routes });
                 node.store.keep(hook).await.unwrap();
             }
             self.accepted += 1;

@@ -161,8 +161,7 @@ impl Node {
     fn select_for(&self, envelope: Envelope) -> NewHook {
         let (mut hook, routes) = (hook(envelope), self.routes.snapshot());
         hook.sinks = routes.route(&hook.envelope, &[]).unwrap().sinks;
-        let undecided = Vec::new();
-        *hook.selection = Some(Selection { routes, undecided });
+        *hook.selection = Some(Selection { routes });
         hook
     }
 
