@@ -191,3 +191,40 @@ fn a_placeholder_is_found_in_secrets_only() {
         assert_eq!(paths, Vec::from_iter(expected), "{options}");
     }
 }
+
+#[test]
+fn capitals_are_rejected_in_a_host_name_only() {
+    let schema = OptionsSchema::new(json!({"properties": {
+        "url": {"x-destination": "address", "x-template": "tenant"},
+        "servers": {"x-destination": "server", "x-template": "tenant"},
+    }}));
+    for (option, template, is_in_host) in [
+        ("url", "http://{tenant_id}.hooks.invalid/in", true),
+        ("url", "https://u:p@hooks-{tenant_id}:1/{tenant_id}", true),
+        ("url", " HTTPS:{tenant_id}.invalid", true),
+        ("url", "http:\\\t/\\{tenant_id}.invalid", true),
+        ("url", "amqp://{tenant_id}.invalid", true),
+        ("servers", "{tenant_id}.invalid:9092", true),
+        ("servers", "{tenant_id}", true),
+        ("servers", "hooks.invalid/{tenant_id}", false),
+        ("url", "http://hooks.invalid/{tenant_id}", false),
+        ("url", "http://hooks.invalid?to=http://{tenant_id}", false),
+        ("url", "amqp://{tenant_id}@hooks.invalid", false),
+        ("url", "file:///{tenant_id}", false),
+        ("url", "arn:aws:sqs:us-east-1:1:{tenant_id}", false),
+        ("url", "hooks.{tenant_id}", false),
+    ] {
+        let options = json!({option: template});
+        schema.for_tenant(&options, "acme-1").unwrap();
+        match schema.for_tenant(&options, "Acme") {
+            Ok(own) => assert!(!is_in_host && own.to_string().contains("Acme"), "{own}"),
+            Err(problems) => {
+                assert!(is_in_host, "{template}");
+                assert_eq!(
+                    problems.to_string(),
+                    format!("{option}: {CAPITALS_IN_HOST}")
+                );
+            }
+        }
+    }
+}
