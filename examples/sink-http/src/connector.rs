@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{HostServices, is_public_address};
 use http::Uri;
 use http::uri::Scheme;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-use crate::addresses::{Resolver, bare_host, is_public};
+use crate::addresses::{Resolver, bare_host};
 use crate::proxy::{Proxy, TunnelError};
 use crate::status_line::StatusLine;
 use crate::tls::Tls;
@@ -103,7 +103,7 @@ impl Route {
         let Ok(Ok(mut addresses)) = timeout(self.connect_timeout / 4, lookup).await else {
             return Ok(());
         };
-        match addresses.all(|address| is_public(address.ip())) {
+        match addresses.all(|address| is_public_address(address.ip())) {
             true => Ok(()),
             false => Err("the host has a private address, and allow_private is not set"),
         }

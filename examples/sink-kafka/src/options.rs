@@ -4,12 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use dispatch_api::plugin::{HostServices, Problems};
+use dispatch_api::plugin::{HostServices, Problems, Server, read_options};
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::client_config::{Start, TopicClient};
 use crate::properties::{self, Property};
+
+const DEFAULT_PORT: u16 = 9092;
+
+/// The only property with an address that users may set. Those that name brokers are reserved.
+const TOKEN_ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
 
 // The doc comments on the fields are the user reference: they become the descriptions in the JSON
 // schema. The schema also defines the constraints that `read_options` checks.
@@ -154,6 +160,20 @@ fn brokers(brokers: Option<Vec<String>>, problems: &mut Problems) -> Vec<String>
     brokers
 }
 
+/// Lists the servers of a sink. The client also connects to the brokers that these advertise.
+pub(crate) fn sink_servers(options: &Value, _: &HostServices) -> Vec<Server> {
+    let options: SinkOptions = read_options(options, &mut Problems::new());
+    let brokers = options.brokers.iter().flatten().enumerate();
+    let brokers =
+        brokers.map(|(index, it)| Server::new(format!("brokers[{index}]"), it, DEFAULT_PORT));
+
+    let token_endpoint = options.properties.get(TOKEN_ENDPOINT).map(|url| {
+        let url = url.clone().into_text();
+        Server::new(format!("properties.{TOKEN_ENDPOINT}"), &url, 80)
+    });
+    brokers.chain(token_endpoint).collect()
+}
+
 fn is_broker(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         // The colon belongs to an IPv6 address that has no port.
@@ -190,7 +210,7 @@ pub(crate) fn is_topic(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::KafkaSink;
-    use dispatch_api::plugin::HostServices;
+    use dispatch_api::plugin::{HostServices, Registry};
     use serde_json::{Value, json};
 
     /// Merges `more` into minimal valid options, and checks the problems that are reported.
@@ -243,6 +263,39 @@ mod tests {
         ] {
             let expected = format!("properties.{name}: {problem}");
             check(&json!({"properties": {name: value}}), &[&expected]);
+        }
+    }
+
+    #[test]
+    fn the_servers_are_the_brokers_and_the_token_endpoint() {
+        let options = json!({
+            "brokers": [" a.test ", "[::1]:1"],
+            "properties": {"sasl.oauthbearer.token.endpoint.url": "https://u:p@b.test/token"},
+        });
+        let found = (crate::PLUGIN.servers)(&options, &HostServices::new()).into_iter();
+        let found = found.map(|it| format!("{} {} {}", it.option, it.host, it.port));
+        let expected = [
+            "brokers[0] a.test 9092",
+            "brokers[1] ::1 1",
+            "properties.sasl.oauthbearer.token.endpoint.url b.test 443",
+        ];
+        assert_eq!(Vec::from_iter(found), expected);
+
+        for name in ["bootstrap.servers", "metadata.broker.list"] {
+            let expected = format!("properties.{name}: reserved");
+            check(&json!({"properties": {name: "127.0.0.1"}}), &[&expected]);
+        }
+    }
+
+    #[test]
+    fn the_registry_rejects_a_placeholder_in_a_property() {
+        let registry = Registry::with([&crate::PLUGIN]).unwrap();
+        for (password, is_valid) in [("${PASSWORD}", false), ("$PASSWORD", true)] {
+            let properties = json!({"sasl.password": password});
+            let options =
+                json!({"brokers": ["127.0.0.1:1"], "topic": "a", "properties": properties});
+            let built = registry.build("kafka", &options, &HostServices::new());
+            assert_eq!(built.is_ok(), is_valid, "{password}");
         }
     }
 

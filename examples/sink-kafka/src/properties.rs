@@ -36,6 +36,16 @@ pub enum Property {
     Text(String),
 }
 
+impl Property {
+    pub(crate) fn into_text(self) -> Zeroizing<String> {
+        Zeroizing::new(match self {
+            Self::Flag(flag) => flag.to_string(),
+            Self::Number(number) => number.to_string(),
+            Self::Text(text) => text,
+        })
+    }
+}
+
 impl fmt::Debug for Property {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Property").finish_non_exhaustive()
@@ -83,11 +93,7 @@ pub(crate) fn validate(
 ) -> BTreeMap<String, Zeroizing<String>> {
     let mut valid = BTreeMap::new();
     for (name, value) in properties {
-        let value = Zeroizing::new(match value {
-            Property::Flag(flag) => flag.to_string(),
-            Property::Number(number) => number.to_string(),
-            Property::Text(text) => text,
-        });
+        let value = value.into_text();
         match check(&name, &value, services.restrictions()) {
             Ok(()) => {
                 valid.insert(name, value);

@@ -7,9 +7,10 @@ use std::time::Duration;
 use async_nats::ServerAddr;
 use async_nats::rustls::pki_types::CertificateDer;
 use async_nats::rustls::pki_types::pem::PemObject as _;
-use dispatch_api::plugin::Problems;
+use dispatch_api::plugin::{HostServices, Problems, Server, read_options};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::credentials::Credentials;
@@ -209,6 +210,17 @@ fn servers(servers: &[String], problems: &mut Problems) -> Vec<ServerAddr> {
         problems.ok_at(format!("servers[{index}]"), parse_server(server))
     });
     parsed.collect()
+}
+
+/// Lists the servers of a sink. The client ignores those that a server advertises.
+pub(crate) fn sink_servers(options: &Value, _: &HostServices) -> Vec<Server> {
+    let options: SinkOptions = read_options(options, &mut Problems::new());
+    let servers = options.servers.iter().flatten().enumerate();
+    let servers = servers.filter_map(|(index, server)| {
+        let (option, address) = (format!("servers[{index}]"), parse_server(server).ok()?);
+        Some(Server::new(option, address.as_url_str(), address.port()))
+    });
+    servers.collect()
 }
 
 fn parse_server(text: &str) -> Result<ServerAddr, &'static str> {

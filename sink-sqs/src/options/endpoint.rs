@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use dispatch_api::plugin::{HostServices, Problems};
+use dispatch_api::plugin::{HostServices, Problems, Server, read_options};
+use serde_json::Value;
 use url::Url;
 
 use super::queue_url::{QueueUrl, aws_region, is_region, origin, parse_endpoint};
+use super::{SinkOptions, http, parsed, present};
 use crate::host_identity::host_region;
 use crate::region::{EndpointVariant, regional_endpoint};
 
@@ -30,6 +32,13 @@ pub(super) struct Target<'a> {
     pub(super) region: String,
     /// The option or variable that determined the endpoint.
     set_by: &'a str,
+}
+
+impl Target<'_> {
+    /// Whether the endpoint belongs to AWS, or the host's operator has chosen it.
+    fn is_trusted(&self) -> bool {
+        aws_region(&self.endpoint).is_some() || self.set_by == ENDPOINT_VARIABLE
+    }
 }
 
 impl<'a> Location<'a> {
@@ -173,8 +182,7 @@ pub(super) fn check_restrictions(
     };
 
     let is_allowed = |url: &Url| restrictions.allows_endpoint(crate::PLUGIN.kind, url.as_str());
-    let is_trusted = aws_region(&target.endpoint).is_some() || target.set_by == ENDPOINT_VARIABLE;
-    if !is_trusted && !is_allowed(&target.endpoint) {
+    if !target.is_trusted() && !is_allowed(&target.endpoint) {
         problems.add(target.set_by, PROBLEM);
     }
     if !proxy.is_none_or(is_allowed) {
@@ -182,9 +190,67 @@ pub(super) fn check_restrictions(
     }
 }
 
+/// Lists the endpoint and the proxy that a sink's options choose. No option chooses the endpoint of
+/// STS.
+pub(crate) fn servers(options: &Value, services: &HostServices) -> Vec<Server> {
+    let ignored = &mut Problems::new();
+    let options: SinkOptions = read_options(options, ignored);
+    let queue = parsed("queue_url", &options.queue_url, QueueUrl::parse, ignored);
+    let location = Location {
+        queue_key: "queue_url",
+        queue: queue.as_ref(),
+        endpoint: present(&options.endpoint),
+        region: present(&options.region),
+    };
+
+    let target = location.resolve(services, ignored);
+    let endpoint = target.filter(|it| !it.is_trusted());
+    let endpoint = endpoint.map(|it| Server::new(it.set_by, it.endpoint.as_str(), 443));
+    let proxy = http(options.http.as_ref(), ignored).proxy;
+    let proxy = proxy.map(|url| Server::new("http.proxy", url.as_str(), 443));
+    endpoint.into_iter().chain(proxy).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn the_servers_are_those_that_the_options_choose() {
+        let aws = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
+        let (own, other) = ("http://127.1:1/0/hooks", "https://other.test");
+        let services = HostServices::new().with_environment(|name| {
+            (name == ENDPOINT_VARIABLE).then(|| "http://127.0.0.1:2".to_owned())
+        });
+        for (queue, mut options, expected) in [
+            (aws, json!({}), None),
+            ("arn:aws:sqs:us-east-1:123456789012:hooks", json!({}), None),
+            (own, json!({"name": "a"}), Some("queue_url 127.0.0.1 1")),
+            (own, json!({"endpoint": " "}), Some("queue_url 127.0.0.1 1")),
+            (
+                own,
+                json!({"endpoint": other}),
+                Some("endpoint other.test 443"),
+            ),
+            (
+                aws,
+                json!({"endpoint": other}),
+                Some("endpoint other.test 443"),
+            ),
+            (
+                aws,
+                json!({"http": {"proxy": other}}),
+                Some("http.proxy other.test 443"),
+            ),
+        ] {
+            (options["queue_url"], options["region"]) = (queue.into(), "us-east-1".into());
+            let found = servers(&options, &services).into_iter();
+            let found = found.map(|it| format!("{} {} {}", it.option, it.host, it.port));
+            assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "{options}");
+        }
+    }
 
     #[test]
     fn the_fips_and_dual_stack_variables_apply_unless_a_url_is_given() {
