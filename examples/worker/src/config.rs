@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::with_literal_secrets;
 use dispatch_api::claim::ClaimCheck;
 use dispatch_api::consume::{BuiltSource, ConsumerSettings, SourceRegistry};
 use dispatch_api::message::Format;
@@ -302,7 +303,9 @@ fn read_source(
             });
         }
 
-        let built = registry.build(&kind, &options.into(), services);
+        // The file's placeholders are expanded already.
+        let services = with_literal_secrets(services.clone());
+        let built = registry.build(&kind, &options.into(), &services);
         built
             .map_err(|error| problems.add_all_under("", error.into_problems()))
             .ok()
@@ -392,6 +395,20 @@ mod tests {
     fn parse(text: &str) -> Result<Config, Problems> {
         let services = HostServices::new().with_environment(|_| None);
         Config::parse(text, &SourceRegistry::linked().unwrap(), &services)
+    }
+
+    #[test]
+    fn a_secret_may_expand_to_the_text_of_a_placeholder() {
+        let text = r#"
+            handler.kind = "print"
+            [source]
+            kind = "sqs"
+            queue = "orders"
+            region = "us-east-1"
+            access_key_id = "test"
+            secret_access_key = "$${ESCAPED}"
+        "#;
+        assert_eq!(parse(text).err(), None);
     }
 
     #[test]

@@ -1,17 +1,21 @@
 //! `[managed_sinks]`: which of the host's resources an API-managed sink may use.
 
-use dispatch_api::plugin::{HostServices, Problems, Restrictions};
+use dispatch_api::plugin::{HostServices, Problems, Restrictions, Server};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::sinks::SinkDefinition;
 
+const EXPECTED_ENDPOINT: &str = "expected a URL such as https://queue.internal:4566, or a host and \
+    a port such as broker.internal:9092; only http and https have a default port";
+
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawRestrictions {
-    /// Endpoints at which an API-managed sink may use the host's own cloud credentials. Only the
-    /// scheme, host and port are compared. The cloud provider's hosts are always allowed, as are
-    /// the endpoints of this file's sinks of the same kind. Default: none.
+    /// Servers that a new API-managed queue sink may use although their address is private, each
+    /// a URL or `host:port`. At a URL, a sink may also use the host's own cloud credentials, if the
+    /// scheme matches too. The cloud provider's hosts are always allowed, as are the servers of
+    /// this file's sinks of the same kind. Default: none.
     allow_endpoints: Vec<String>,
     /// URLs that an API-managed HTTP sink may use as its `proxy` although their address is private.
     /// Default: none.
@@ -31,6 +35,8 @@ pub(super) struct ManagedServices {
     pub(super) for_requests: HostServices,
     /// Allows every path: a stored sink keeps the files that it was accepted with.
     pub(super) for_stored: HostServices,
+    /// The servers of `allow_endpoints`.
+    pub(super) allowed_servers: Vec<Server>,
 }
 
 impl RawRestrictions {
@@ -45,11 +51,16 @@ impl RawRestrictions {
             restrictions.allow_endpoints_of(&sink.kind, &sink.options);
         }
 
-        for (index, url) in self.allow_endpoints.iter().enumerate() {
-            if let Err(error) = restrictions.allow_endpoint(url) {
-                let path = format!("managed_sinks.allow_endpoints[{index}]");
-                problems.add(path, error.to_string());
+        let mut allowed_servers = Vec::new();
+        for (index, address) in self.allow_endpoints.iter().enumerate() {
+            let path = format!("managed_sinks.allow_endpoints[{index}]");
+            let server = Server::new(&path, address, 0);
+            let is_invalid_url =
+                address.contains("://") && restrictions.allow_endpoint(address).is_err();
+            if is_invalid_url || server.host.is_empty() || server.port == 0 {
+                problems.add(path, EXPECTED_ENDPOINT);
             }
+            allowed_servers.push(server);
         }
         for (index, url) in self.allow_proxies.iter().enumerate() {
             if let Err(error) = restrictions.allow_proxy(url) {
@@ -73,6 +84,7 @@ impl RawRestrictions {
         ManagedServices {
             for_requests,
             for_stored: services.clone().with_restrictions(restrictions),
+            allowed_servers,
         }
     }
 }
