@@ -85,6 +85,12 @@ async def start_sink(bed: Testbed, kind: str, address: Address) -> Config:
     return (await Destination.start(bed, SLOW)).sink(SinkKind(kind), address)
 
 
+def servers_of(sink: Config) -> list[str]:
+    if sink["kind"] == "sqs":
+        return [sink["queue_url"]]
+    return sink.get("servers") or sink.get("brokers") or []
+
+
 async def swap_through(args: Namespace, cluster: Cluster, sinks: list[Config]) -> None:
     table = Table("from", "to", "backlog", "first arrival")
     for step in range(1, len(sinks)):
@@ -111,6 +117,8 @@ async def run(args: Namespace) -> None:
         default = await start_sink(bed, "sqs", Address(UNMANAGED))
         store = await create_store(bed, args.store)
         config = configuration(store.url, main=default)
+        endpoints = [server for sink in sinks for server in servers_of(sink)]
+        config["managed_sinks"] = {"allow_endpoints": endpoints}
         nodes = await Node.start_many(bed, config, store.NODES)
         cluster = Cluster(nodes, bed.ledger, HttpSender(bed, *nodes))
         await cluster.swap(0, sinks[0] | {"rate_limit": RATE_LIMIT})

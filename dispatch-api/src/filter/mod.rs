@@ -83,6 +83,12 @@ impl Filter {
         self.0.subjects.contains(&Subject::EventType)
     }
 
+    /// Whether the filter reads the tenant.
+    #[must_use]
+    pub fn uses_tenant(&self) -> bool {
+        self.0.subjects.contains(&Subject::Tenant)
+    }
+
     /// Applies the filter to a hook. A hook without a tenant belongs to the tenant `default`.
     #[must_use]
     pub fn evaluate(

@@ -20,7 +20,7 @@ use super::restrictions::{ManagedServices, RawRestrictions};
 use super::routes::{FileRoutes, RawTenant, SourceDefaults};
 use super::sinks::{SinkDefinition, SinkFactory};
 use super::store::{RawStore, default_store};
-use super::{Config, mistakes, redact, under};
+use super::{Config, mistakes, redact, templates, under};
 use crate::ingest::{RawHttp, RawQuarantine, RawRateLimits, RawSource};
 
 /// The sections that SIGHUP does not apply, apart from their [`RELOADED_KEYS`].
@@ -188,6 +188,7 @@ impl ConfigFile {
         let sources = routes.source_table();
         sources.set_quotas(raw.rate_limits.validate(problems));
 
+        templates::check_file(&routes, &sinks, problems);
         routes.set_sinks(&built);
         let notify = raw.notify.map(|it| it.validate(&built, &routes, problems));
         mistakes::warn_of_routes(&built, &routes, notify.as_ref(), problems);

@@ -16,6 +16,7 @@ mod routes;
 mod schema;
 mod sinks;
 mod store;
+mod templates;
 mod unchanged;
 
 use std::net::SocketAddr;

@@ -337,7 +337,12 @@ async fn no_suggestion_or_warning_shows_another_tenant_to_a_limited_token() {
     let removed = "[sinks.to-org1]\nkind = 'http'\nallow_private = true\nurl = ";
     let removed = format!("{removed}'{}'\n", sqs.endpoint());
     let tokens = tokens("admin", &["", &scopes]);
-    let mut shop = Shop::start(&format!("{tokens}{removed}[sinks.to-org2]\nkind = 'log'")).await;
+    let allowed = format!(
+        "[managed_sinks]\nallow_endpoints = ['{}']\n",
+        sqs.endpoint()
+    );
+    let more = format!("{tokens}{allowed}{removed}[sinks.to-org2]\nkind = 'log'");
+    let mut shop = Shop::start(&more).await;
 
     let queue = json!({
         "name": "out", "kind": "sqs", "queue_url": sqs.queue_url("hooks"), "region": "us-east-1",

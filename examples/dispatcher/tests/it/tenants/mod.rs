@@ -3,6 +3,7 @@
 mod advice;
 mod broken;
 mod changes;
+mod destinations;
 mod embedder;
 mod fixture;
 mod following;
