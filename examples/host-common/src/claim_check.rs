@@ -6,7 +6,11 @@ mod cloud;
 mod s3;
 
 use std::fmt;
+use std::fs::{self, DirBuilder, File};
 use std::future::ready;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -20,6 +24,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme};
 use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// The timeout of an object store operation. It is shorter than an attempt's timeout, so that a
@@ -43,6 +48,8 @@ pub trait BodyIndex: Send + Sync {
 pub struct ObjectClaimCheck {
     objects: Box<dyn ObjectStore>,
     prefix: Path,
+    /// The root folder, unless the bodies are in a bucket.
+    folder: Option<PathBuf>,
     index: OnceLock<Box<dyn BodyIndex>>,
 }
 
@@ -50,8 +57,9 @@ impl ObjectClaimCheck {
     /// Creates a store under `file:///folder`, `s3://bucket/prefix`, `gs://bucket/prefix` or
     /// `az://container/prefix`, without network access.
     ///
-    /// A folder is created when the first body is stored. The credentials and the endpoint come
-    /// from the process environment.
+    /// A missing folder is created with mode 0700 when the first body is stored. An existing one
+    /// keeps its mode, and the umask applies below it. The credentials and the endpoint come from
+    /// the process environment.
     ///
     /// # Errors
     ///
@@ -64,6 +72,10 @@ impl ObjectClaimCheck {
         let parsed = url::Url::parse(url).map_err(|_| expected())?;
         let (scheme, prefix) = ObjectStoreScheme::parse(&parsed).map_err(|_| expected())?;
 
+        let folder = match scheme {
+            ObjectStoreScheme::Local => Some(parsed.to_file_path().map_err(|()| expected())?),
+            _ => None,
+        };
         let objects: Box<dyn ObjectStore> = match scheme {
             ObjectStoreScheme::Local => Box::new(LocalFileSystem::new().with_fsync(true)),
             #[cfg(feature = "cloud")]
@@ -81,6 +93,7 @@ impl ObjectClaimCheck {
         Ok(Self {
             objects,
             prefix,
+            folder,
             index: OnceLock::new(),
         })
     }
@@ -147,7 +160,7 @@ impl ObjectClaimCheck {
         // No tenant's folder has a name with a dot.
         let path = self.object_path(&format!(".probe-{}", HostServices::new().new_envelope_id()));
         let probe = async {
-            self.objects.put(&path, "probe".into()).await?;
+            self.put(&path, "probe".into()).await?;
             let read = self.objects.head(&path).await;
             read.and(self.objects.delete(&path).await)
         };
@@ -176,11 +189,41 @@ impl ObjectClaimCheck {
         };
         let object_path = self.object_path(&path);
         if !is_known || self.objects.head(&object_path).await.is_err() {
-            let body = envelope.body().clone();
-            self.objects.put(&object_path, body.into()).await?;
+            self.put(&object_path, envelope.body().clone()).await?;
         }
         Ok(())
     }
+
+    async fn put(&self, path: &Path, body: Bytes) -> Result<(), Error> {
+        // Before every write, because the object store would recreate a deleted root as public.
+        if let Some(folder) = self.folder.clone() {
+            let created = spawn_blocking(move || create_private_root(&folder)).await;
+            let created = created.unwrap_or_else(|panicked| Err(panicked.into()));
+            created.map_err(|error| Error::Generic {
+                store: "LocalFileSystem",
+                source: error.into(),
+            })?;
+        }
+        self.objects.put(path, body.into()).await.map(drop)
+    }
+}
+
+/// Creates a folder that only this user can enter, unless it exists.
+fn create_private_root(root: &std::path::Path) -> io::Result<()> {
+    let missing = root.ancestors().take_while(|it| !it.exists()).count();
+    let Some(parent) = root.parent().filter(|_| missing > 0) else {
+        return Ok(());
+    };
+
+    fs::create_dir_all(parent)?;
+    match DirBuilder::new().mode(0o700).create(root) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+
+    // A body survives a crash only if the folders above it do.
+    let mut changed = parent.ancestors().take(missing);
+    changed.try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
 impl fmt::Debug for ObjectClaimCheck {
@@ -256,8 +299,40 @@ impl ClaimCheck for ObjectClaimCheck {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_a_root_that_the_store_creates_is_private() {
+        let mode = |path: &PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        let hook = Envelope::new(HostServices::new().new_envelope_id(), "github", 0, "body");
+        for (exists, is_probed, expected) in [
+            (false, false, 0o700),
+            (false, true, 0o700),
+            (true, false, 0o755),
+            (true, true, 0o755),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let plain = folder.path().join("plain");
+            fs::create_dir(&plain).unwrap();
+            let root = folder.path().join("state/large bodies");
+            if exists {
+                fs::create_dir_all(&root).unwrap();
+                fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();
+            }
+
+            let bodies = ObjectClaimCheck::at_url(&format!("file://{}/", root.display())).unwrap();
+            if is_probed {
+                bodies.probe().await.unwrap();
+            }
+            bodies.check_in(&hook).await.unwrap();
+
+            assert_eq!(mode(&root), expected);
+            assert_eq!(mode(&root.join("default")), mode(&plain));
+            assert_eq!(mode(&folder.path().join("state")), mode(&plain));
+        }
+    }
 
     #[tokio::test]
     async fn a_tenant_name_that_is_invalid_in_a_reference_is_rejected() {
