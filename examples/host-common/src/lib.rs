@@ -14,3 +14,9 @@ pub mod terminal;
 pub mod traces;
 
 pub use crate::listener::listen;
+
+/// Items that only the programs of this workspace use. They may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::listener::BoundListener;
+}

@@ -33,7 +33,7 @@ impl fmt::Display for Config<'_> {
         write!(
             f,
             r#"http = {{ ip = "127.0.0.1", port = 0 }}
-admin = {{ port = 0 }}
+admin = {{ port = 0, auth.mode = "none" }}
 store = {{ url = {url:?}, keep = "{keep}s", keep_bytes = 1_000_000_000_000 }}
 
 {tenants}

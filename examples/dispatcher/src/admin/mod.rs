@@ -69,12 +69,11 @@ impl Lives for Operator {
     }
 }
 
-/// Serves `/metrics`, `/health` and `/ready` at this address, and the API where there is somebody
-/// to ask, from now until the process ends. Returns the address.
+/// Serves [`router`] at this address until the process ends. Returns the bound address.
 ///
 /// # Errors
 ///
-/// When nothing can listen there.
+/// Fails if the address cannot be bound.
 pub(crate) async fn serve(
     address: SocketAddr,
     access: Arc<ArcSwap<Access>>,
@@ -82,6 +81,16 @@ pub(crate) async fn serve(
     health: Health,
     operator: Option<Arc<Operator>>,
 ) -> Result<SocketAddr, String> {
+    listen(address, router(access, metrics, health, operator)).await
+}
+
+/// The metrics, the probes and the dashboard, and the API if there is an operator.
+pub(crate) fn router(
+    access: Arc<ArcSwap<Access>>,
+    metrics: PrometheusHandle,
+    health: Health,
+    operator: Option<Arc<Operator>>,
+) -> Router {
     let measured = operator.clone();
     let scraped = async move || {
         if let Some(operator) = measured {
@@ -99,20 +108,18 @@ pub(crate) async fn serve(
     };
 
     let may_scrape = from_fn_with_state(Rule::Global(&[Scope::MetricsRead]), auth::authorize);
-    let mut router = Router::new().route("/metrics", get(scraped).route_layer(may_scrape));
+    let mut router = Router::new()
+        .route("/metrics", get(scraped).route_layer(may_scrape))
+        .layer(from_fn_with_state(Arc::clone(&access), auth::guard_metrics));
     if let Some(operator) = operator {
-        router = router.merge(routes::api(operator));
+        router = router.merge(routes::api(operator).layer(from_fn_with_state(access, auth::guard)));
     }
 
-    // The page has nothing to hide: it asks for the token.
-    let router = router
-        .layer(from_fn_with_state(access, auth::guard))
-        .merge(dashboard::routes());
-    let router = router
+    // The dashboard's files hold no data, and its scripts ask for the token.
+    router
+        .merge(dashboard::routes())
         .fallback(asked.clone())
-        .method_not_allowed_fallback(asked);
-
-    listen(address, router).await
+        .method_not_allowed_fallback(asked)
 }
 
 /// A POST outside the API is probably a hook.

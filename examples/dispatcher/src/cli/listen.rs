@@ -16,6 +16,7 @@ use super::args::develop::ListenArgs;
 use super::client::tail;
 use super::environment::{self, SECRET, SINK_SECRET, VERIFY_TOKEN};
 use super::serve::{self, Loaded, Started};
+use super::sign_in;
 use crate::ingest::Preset;
 
 const DEFAULT_PORT: u16 = 4000;
@@ -191,7 +192,10 @@ impl Plan {
             let base = url.trim().trim_end_matches('/');
             lines.push(format!("public     POST {base}/webhooks/{source}"));
         }
-        lines.push(format!("dashboard  http://{admin}"));
+        lines.push(format!("dashboard  {}", sign_in::banner_url(admin)));
+        lines.push(format!(
+            "sign in    dispatcher dashboard --url http://{admin}"
+        ));
         let provider = self.provider.as_ref();
         if provider.is_none_or(|provider| provider.credential == "secret") {
             lines.push(format!(

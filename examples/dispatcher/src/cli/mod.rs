@@ -12,6 +12,7 @@ mod listen;
 mod plural;
 pub(crate) mod send;
 mod serve;
+mod sign_in;
 mod sinks;
 
 use std::process::ExitCode;
@@ -111,6 +112,7 @@ pub async fn run(cli: Cli) -> Exit {
             );
             print(&String::from_utf8_lossy(&script))
         }
+        Command::Dashboard(args) => client::dashboard(args).await,
     };
 
     traces::flush().await;

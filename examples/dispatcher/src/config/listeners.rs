@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 
 use crate::claim_check::ClaimSettings;
-use crate::http::auth::Access;
+use crate::http::auth::{Access, Mode};
 use crate::http::grant::Grant;
 
 const MIN_TOKEN_LENGTH: usize = 16;
@@ -21,15 +21,16 @@ const MIN_TOKEN_LENGTH: usize = 16;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawAdmin {
-    /// The address to listen on. A non-loopback address requires `auth.tokens` or
-    /// `allow_insecure`. Default `127.0.0.1`.
+    /// The address to listen on. A non-loopback address requires `auth.tokens`,
+    /// `auth.mode = "token"` or `allow_insecure`. Default `127.0.0.1`.
     ip: Option<String>,
     /// The port to listen on; 0 selects a free one. Default 4002.
     port: Option<u16>,
-    /// Allows a non-loopback address without tokens. Use it only behind an authenticating proxy.
-    /// Default false.
+    /// Implies `auth.mode = "none"` while there are no tokens, and allows it on a non-loopback
+    /// address. Use it only behind an authenticating proxy. Default false.
     allow_insecure: bool,
-    /// Authentication of operators.
+    /// Authentication of operators. By default, `serve` stores a token in a file that only its user
+    /// can read, and that user's commands find it. The metrics then need no token.
     auth: RawAuth,
 }
 
@@ -40,25 +41,28 @@ pub(super) struct RawClaimCheck {
     /// `az://container/prefix`. Required.
     url: Option<String>,
     /// The address of the gateway from which consumers fetch bodies. A non-loopback address
-    /// requires tokens or `allow_insecure`. Default `127.0.0.1`.
+    /// requires a token, `auth.mode = "token"` or `allow_insecure`. Default `127.0.0.1`.
     ip: Option<String>,
     /// The port of the gateway; 0 selects a free one. Default 4001.
     port: Option<u16>,
-    /// Allows a non-loopback address without tokens. Use it only behind an authenticating proxy.
-    /// Default false.
+    /// Implies `auth.mode = "none"` while there are no tokens, and allows it on a non-loopback
+    /// address. Use it only behind an authenticating proxy. Default false.
     allow_insecure: bool,
     /// How long a body is retained beyond `store.keep`, in milliseconds. Default 86400000
     /// (24 hours).
     redeem_grace_ms: Option<u64>,
     /// Authentication of consumers. The tokens of `admin.auth` are also accepted, unless their
-    /// `scopes` lack `claims:read`.
+    /// `scopes` lack `claims:read`. The gateway requires a token in either table, `auth.mode` or
+    /// `allow_insecure`.
     auth: RawAuth,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawAuth {
-    /// `token` or `none`. Default: `token` if there are tokens.
+    /// `token` requires a token, also for the metrics. If `tokens` is empty, the admin listener
+    /// accepts only the token in its user's file, and the gateway only those of `admin.auth`.
+    /// `none` admits every caller, and takes effect after a restart.
     mode: Option<String>,
     /// The accepted bearer tokens. SIGHUP reloads them. Default: none.
     tokens: Vec<RawToken>,
@@ -98,6 +102,7 @@ impl RawAuth {
     fn validate(&self, section: &str, allow_insecure: bool, problems: &mut Problems) -> Access {
         let mut access = Access {
             is_behind_proxy: allow_insecure,
+            mode: self.mode(section, problems),
             ..Access::default()
         };
         for (index, token) in self.tokens.iter().enumerate() {
@@ -128,20 +133,40 @@ impl RawAuth {
             }
         }
 
-        let problem = match (self.mode.as_deref(), self.tokens.is_empty()) {
-            (Some("token"), true) => "`token` requires at least one entry in `tokens`",
-            (Some("none"), false) => "`none` conflicts with `tokens`; remove one of them",
-            (None | Some("token" | "none"), _) => return access,
-            _ => "expected `none` or `token`",
-        };
-        problems.add(format!("{section}.auth.mode"), problem);
         access
     }
+
+    fn mode(&self, section: &str, problems: &mut Problems) -> Mode {
+        let problem = match self.mode.as_deref() {
+            None => return Mode::Unset,
+            Some("token") => return Mode::Token,
+            Some("none") if self.tokens.is_empty() => return Mode::None,
+            Some("none") => "`none` conflicts with `tokens`; remove one of them",
+            Some(_) => "expected `none` or `token`",
+        };
+        problems.add(format!("{section}.auth.mode"), problem);
+        Mode::Token
+    }
+}
+
+/// Warns of a setting that tokens override, and that would open the listener without them.
+fn warn_of_overridden(section: &str, access: &Access, problems: &mut Problems) {
+    let key = match access.mode {
+        _ if access.tokens.is_empty() => return,
+        Mode::None => "auth.mode",
+        Mode::Unset if access.is_behind_proxy => "allow_insecure",
+        Mode::Unset | Mode::Token => return,
+    };
+    problems.warn(
+        format!("{section}.{key}"),
+        "has no effect while this listener has tokens, and admits every caller once they are \
+         removed; remove it",
+    );
 }
 
 /// Whether other machines could use a listener without authentication.
 pub(crate) fn is_exposed(ip: IpAddr, access: &Access) -> bool {
-    !ip.is_loopback() && !access.is_behind_proxy && access.tokens.is_empty()
+    !ip.is_loopback() && !access.is_behind_proxy && access.has_open_metrics()
 }
 
 fn listen_ip(section: &str, ip: Option<&str>, access: &Access, problems: &mut Problems) -> IpAddr {
@@ -168,6 +193,7 @@ pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 impl RawAdmin {
     pub(super) fn validate(&self, problems: &mut Problems) -> (SocketAddr, Access) {
         let access = self.auth.validate("admin", self.allow_insecure, problems);
+        warn_of_overridden("admin", &access, problems);
         let ip = listen_ip("admin", self.ip.as_deref(), &access, problems);
         (SocketAddr::new(ip, self.port.unwrap_or(4002)), access)
     }
@@ -181,10 +207,18 @@ impl RawClaimCheck {
         problems: &mut Problems,
     ) -> Option<ClaimSettings> {
         let section = "claim_check";
-        let mut access = self.auth.validate(section, self.allow_insecure, problems);
-        for digest in &admin.tokens {
-            // If both sections list a token, the gateway's entry applies.
-            access.add(*digest, admin.grant(digest));
+        let access = self.auth.validate(section, self.allow_insecure, problems);
+        let access = access.with_tokens_of(admin);
+        warn_of_overridden(section, &access, problems);
+
+        let has_token = !self.auth.tokens.is_empty() || !admin.tokens.is_empty();
+        if !has_token && access.mode == Mode::Unset && !self.allow_insecure {
+            problems.add(
+                "claim_check.auth",
+                "the gateway has no token; add one to claim_check.auth.tokens, or set \
+                 claim_check.auth.mode to \"token\" to reject every request, or to \"none\" to let \
+                 every local process read all bodies",
+            );
         }
 
         let ip = listen_ip(section, self.ip.as_deref(), &access, problems);

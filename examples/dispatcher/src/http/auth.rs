@@ -11,6 +11,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
 
 use crate::http::error::ApiError;
@@ -19,18 +20,31 @@ use crate::http::grant::{Grant, Rule};
 /// The rights of the request's token. Without [`guard`], extracting it fails.
 pub(crate) type Caller = Extension<Arc<Grant>>;
 
-/// The access rules of a listener.
+/// The value of `auth.mode`, which applies while a listener has no tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Like `Token`, except for the metrics. Behind a proxy, like `None`.
+    #[default]
+    Unset,
+    Token,
+    None,
+}
+
+/// The access rules of a listener. The default rejects every request.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Access {
-    /// SHA-256 digests of the tokens. If empty, none is required. A token has all rights unless
-    /// the configuration gives it `scopes`.
+    /// SHA-256 digests of the configured tokens. A token has all rights unless the configuration
+    /// gives it `scopes`.
     pub tokens: Vec<[u8; 32]>,
-    /// Whether a proxy authenticates callers and checks the host name. If false, a listener without
-    /// tokens accepts only an IP address or `localhost` in the `Host` header.
+    /// Whether a proxy authenticates callers and checks the host name. If false, a request that
+    /// needs no token must have an IP address or `localhost` in the `Host` header.
     pub is_behind_proxy: bool,
+    pub(crate) mode: Mode,
     /// The rights of the configured tokens, by digest.
     pub(crate) grants: HashMap<[u8; 32], Arc<Grant>>,
+    /// The digest of the [local token](super::local_token), if the listener accepts it.
+    pub(crate) local_token: Option<[u8; 32]>,
 }
 
 impl std::fmt::Debug for Access {
@@ -50,6 +64,49 @@ impl Access {
         self.tokens.push(digest);
         self.grants.insert(digest, grant);
         true
+    }
+
+    /// Adds the tokens of the admin listener to a gateway, whose own entry for a token applies.
+    pub(crate) fn with_tokens_of(mut self, admin: &Self) -> Self {
+        for digest in &admin.tokens {
+            self.add(*digest, admin.grant(digest));
+        }
+        self
+    }
+
+    /// Whether requests need no token.
+    pub(crate) fn is_open(&self) -> bool {
+        self.has_open_metrics() && (self.mode == Mode::None || self.is_behind_proxy)
+    }
+
+    pub(crate) fn has_open_metrics(&self) -> bool {
+        self.tokens.is_empty() && self.mode != Mode::Token
+    }
+
+    /// Whether an admin listener with these rules is closed unless it gets the local token.
+    pub(crate) fn needs_local_token(&self) -> bool {
+        self.tokens.is_empty() && !self.is_open()
+    }
+
+    pub(crate) fn with_local_token(&self, token: &SecretString) -> Self {
+        Self {
+            local_token: Some(Sha256::digest(token.expose_secret()).into()),
+            ..self.clone()
+        }
+    }
+
+    /// The rules that apply when a reload replaces `current` with these. A closed listener stays
+    /// closed, so that revoking its last token does not admit everyone.
+    pub(crate) fn replacing(mut self, current: &Self) -> Self {
+        if self.is_open() && !current.is_open() {
+            self.is_behind_proxy = false;
+            self.mode = match current.has_open_metrics() {
+                true => Mode::Unset,
+                false => Mode::Token,
+            };
+        }
+        self.local_token = current.local_token.filter(|_| self.needs_local_token());
+        self
     }
 
     /// Whether a token has the scope `tenant:NAME` with this name.
@@ -78,21 +135,49 @@ impl Access {
             return Err(ApiError::new(StatusCode::FORBIDDEN, "cross_origin"));
         }
 
-        if self.tokens.is_empty() {
-            // Else a site could give its own name this address, and read everything.
-            return match self.is_behind_proxy || is_address(host) {
-                true => Ok(Arc::new(Grant::full())),
-                false => Err(ApiError::new(StatusCode::FORBIDDEN, "unknown_host")),
-            };
+        if self.is_open() {
+            return self.admit_anonymous(headers);
         }
 
         let shown = text(header::AUTHORIZATION).and_then(token);
         let shown: Option<[u8; 32]> = shown.map(|token| Sha256::digest(token).into());
         // Digests tell nothing of a token, however long they take to compare.
-        match shown.filter(|shown| self.tokens.contains(shown)) {
+        let is_known = |shown: &_| self.tokens.contains(shown) || self.local_token == Some(*shown);
+        match shown.filter(is_known) {
             Some(digest) => Ok(self.grant(&digest)),
-            None => Err(ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated")),
+            None => Err(self.unauthenticated()),
         }
+    }
+
+    /// Like [`Self::check`], for a request of the metrics.
+    fn check_scrape(&self, method: &Method, headers: &HeaderMap) -> Result<Arc<Grant>, ApiError> {
+        match self.check(method, headers) {
+            Err(_) if method.is_safe() && self.has_open_metrics() => self.admit_anonymous(headers),
+            checked => checked,
+        }
+    }
+
+    fn admit_anonymous(&self, headers: &HeaderMap) -> Result<Arc<Grant>, ApiError> {
+        let host = headers.get(header::HOST).and_then(|it| it.to_str().ok());
+        // Otherwise a site could give its own name this address, and read everything.
+        match self.is_behind_proxy || host.is_some_and(is_address) {
+            true => Ok(Arc::new(Grant::full())),
+            false => Err(ApiError::new(StatusCode::FORBIDDEN, "unknown_host")),
+        }
+    }
+
+    fn unauthenticated(&self) -> ApiError {
+        let error = ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated");
+        if !self.tokens.is_empty() {
+            return error;
+        }
+        error.with_message(match self.local_token {
+            Some(_) => {
+                "this service has no admin.auth, so only its own user can run commands, or get a \
+                 link that signs in from `dispatcher dashboard`"
+            }
+            None => "this listener is closed, because it has no token",
+        })
     }
 }
 
@@ -132,10 +217,30 @@ pub(crate) async fn authorize(
 /// Authenticates a request, and attaches its [`Caller`].
 pub(crate) async fn guard(
     State(access): State<Arc<ArcSwap<Access>>>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
     let checked = access.load().check(request.method(), request.headers());
+    respond(checked, request, next).await
+}
+
+/// Like [`guard`], for the metrics, which are open unless the configuration asks for a token.
+pub(crate) async fn guard_metrics(
+    State(access): State<Arc<ArcSwap<Access>>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let checked = access
+        .load()
+        .check_scrape(request.method(), request.headers());
+    respond(checked, request, next).await
+}
+
+async fn respond(
+    checked: Result<Arc<Grant>, ApiError>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     match checked {
         Ok(grant) => {
             request.extensions_mut().insert(grant);
@@ -166,7 +271,10 @@ mod tests {
 
     #[test]
     fn a_page_of_another_site_can_neither_read_nor_act() {
-        let access = Access::default();
+        let access = Access {
+            mode: Mode::None,
+            ..Access::default()
+        };
         let local = "127.0.0.1:4002";
         for (method, host, origin, expected) in [
             (Method::GET, local, "", 200),

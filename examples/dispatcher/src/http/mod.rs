@@ -3,3 +3,4 @@
 pub(crate) mod auth;
 pub(crate) mod error;
 pub(crate) mod grant;
+pub(crate) mod local_token;

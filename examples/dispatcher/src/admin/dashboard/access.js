@@ -13,6 +13,15 @@ export const session = {
   clear: () => ['token', 'tenant'].forEach((key) => sessionStorage.removeItem(`${ADMIN_URL} ${key}`)),
 };
 
+/** Moves the token of a link that signs in from the URL to the session. Returns whether there was one. */
+export function signInFromLink() {
+  const token = new URLSearchParams(location.hash.slice(1)).get('token');
+  if (!location.hash.startsWith('#token=') || token === null) return false;
+  history.replaceState(null, '', location.pathname + location.search);
+  if (/^[ -~]+$/.test(token)) session.set('token', token);
+  return true;
+}
+
 /** @type {{ scopes: string[] | null, tenants: string[] | null }} */
 export const caller = { scopes: null, tenants: null };
 

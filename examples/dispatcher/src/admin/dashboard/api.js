@@ -24,14 +24,17 @@ const PER_TENANT = /^(blocked-keys|dlq\/groups|hooks|lanes|outages|quarantine|re
 
 let asking = null;
 
-/** Asks for a token, once for all requests that need it. */
-function askForToken() {
-  const known = session.get('token');
+/**
+ * Asks for a token, once for all requests that need it.
+ * @param {string} [advice] How to get one, if the server says so.
+ */
+function askForToken(advice) {
+  const cause = session.get('token') ? 'The server rejected the token' : 'This server requires a token';
   const input = { name: 'token', type: 'password', required: true, autocomplete: 'current-password' };
   asking ??= new Promise((resolve) =>
     ask({
       title: 'Token',
-      text: known ? 'The server rejected the token.' : 'This server requires a token.',
+      text: advice ? `${cause}: ${advice}.` : `${cause}.`,
       fields: h('label', null, 'Token', h('input', input)),
       go: 'Continue',
       run({ token }) {
@@ -65,7 +68,8 @@ export async function request(method, path, { query, body, signal, accept = 'app
     });
     if (response.ok) return response;
     if (response.status !== 401) throw await refusal(response);
-    await askForToken();
+    const { message } = await response.json().catch(() => ({}));
+    await askForToken(message);
   }
 }
 

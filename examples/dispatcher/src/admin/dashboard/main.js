@@ -1,6 +1,6 @@
 // The frame: the view that the URL names, and the first line, which says whether everything is all right.
 
-import { caller, may, mayOpen, ownTenant, scopeOf, session } from './access.js';
+import { caller, may, mayOpen, ownTenant, scopeOf, session, signInFromLink } from './access.js';
 import { activity } from './activity.js';
 import { follow, get, live, unfollow } from './api.js';
 import { blockedKeys } from './blocked-keys.js';
@@ -230,4 +230,7 @@ setInterval(() => {
   if (live.lost) redraw();
   refresh();
 }, 1000);
+// Opening a link in a tab that shows the dashboard changes only the fragment.
+addEventListener('hashchange', () => signInFromLink() && location.reload());
+signInFromLink();
 start();

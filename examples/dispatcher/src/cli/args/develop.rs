@@ -37,7 +37,7 @@ pub struct ListenArgs {
 #[command(after_help = "\
 Environment:
   DISPATCHER_SECRET  The source's secret, instead of the one in the file
-  DISPATCHER_TOKEN   The token of the admin API, if it requires one")]
+  DISPATCHER_TOKEN   The token of the admin API, if it has configured tokens")]
 pub struct TriggerArgs {
     /// The source that receives the hook
     pub(crate) source: String,

@@ -7,7 +7,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Develop", "listen trigger explain demo sqs"),
     (
         "Monitor",
-        "status lanes rejections activity outages nodes whoami",
+        "status dashboard lanes rejections activity outages nodes whoami",
     ),
     (
         "Find and repair hooks",
@@ -34,6 +34,8 @@ dispatcher demo
 dispatcher sqs --queue hooks --queue orders.fifo
 dispatcher status
 dispatcher status --level critical --url https://dispatcher.internal
+dispatcher dashboard
+dispatcher dashboard --url 127.0.0.1:5002
 dispatcher lanes --state down
 dispatcher rejections --since 24h
 dispatcher activity --period 1h --sink main

@@ -2,6 +2,7 @@
 
 mod api;
 mod attempts;
+mod dashboard;
 mod dead_letters;
 mod history;
 mod hooks;
@@ -31,6 +32,7 @@ use self::api::Api;
 use self::names::Names;
 use self::output::Output;
 use self::suggestions::Suggestions;
+use super::args::DashboardArgs;
 use super::args::develop::TriggerArgs;
 use super::args::operate::{Operate, WhichArgs};
 use super::args::source::SourceArgs;
@@ -68,6 +70,11 @@ pub(super) async fn source(SourceArgs { admin, command }: SourceArgs) -> Exit {
         &Suggestions::for_service(&admin.url),
         result.await,
     )
+}
+
+pub(super) async fn dashboard(DashboardArgs { url }: DashboardArgs) -> Exit {
+    let result = async { dashboard::link(&Api::new(&url)?).await };
+    finish(false, &Suggestions::for_service(&url), result.await)
 }
 
 pub(super) async fn trigger(args: TriggerArgs) -> Exit {

@@ -4,12 +4,15 @@ pub(crate) mod postgres;
 pub(crate) mod service;
 pub(crate) mod stores;
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
+use std::sync::LazyLock;
 
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use serde_json::Value;
 use sink_testkit::sqs::SqsServer;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
@@ -23,6 +26,22 @@ pub(crate) const CANARY: &str = "canary-secret-key";
 pub(crate) const INCOMPLETE: &str = "this status is incomplete";
 
 const ROOT_CERTIFICATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/tenants/ca.pem");
+
+/// The admin token of every service without `admin.auth`.
+const LOCAL_TOKEN: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+
+/// The `XDG_STATE_HOME` of the programs, which holds [`LOCAL_TOKEN`].
+static STATE_HOME: LazyLock<PathBuf> = LazyLock::new(|| {
+    let home = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("state");
+    let folder = home.join("dispatcher");
+    std::fs::create_dir_all(&folder).unwrap();
+
+    // Atomically, because other test programs may be reading it.
+    let mut file = NamedTempFile::new_in(&folder).unwrap();
+    file.write_all(LOCAL_TOKEN.as_bytes()).unwrap();
+    file.persist(folder.join("admin-token")).unwrap();
+    home
+});
 
 /// A folder with a configuration and hooks, and what a run said.
 pub(crate) struct Workplace {
@@ -135,6 +154,7 @@ pub(crate) fn command_under(wrapper: &[&str], arguments: &[&str]) -> Command {
         .env("AWS_EC2_METADATA_DISABLED", "true")
         // Parsing the system's root certificates would cost more than most commands do.
         .env("SSL_CERT_FILE", ROOT_CERTIFICATE)
+        .env("XDG_STATE_HOME", &*STATE_HOME)
         .kill_on_drop(true)
         .stdin(Stdio::null());
     for (name, value) in std::env::vars_os() {
@@ -149,8 +169,14 @@ pub(crate) fn command_under(wrapper: &[&str], arguments: &[&str]) -> Command {
 }
 
 /// Configures an HTTP client that ignores proxy variables and the system's root certificates.
-pub(crate) fn client_builder() -> reqwest::ClientBuilder {
+pub(crate) fn anonymous_client_builder() -> reqwest::ClientBuilder {
     reqwest::Client::builder().no_proxy().tls_certs_only([])
+}
+
+/// Like [`anonymous_client_builder`], but a request without credentials gets [`LOCAL_TOKEN`].
+pub(crate) fn client_builder() -> reqwest::ClientBuilder {
+    let token = format!("Bearer {LOCAL_TOKEN}").try_into().unwrap();
+    anonymous_client_builder().default_headers(HeaderMap::from_iter([(AUTHORIZATION, token)]))
 }
 
 pub(crate) fn client() -> reqwest::Client {

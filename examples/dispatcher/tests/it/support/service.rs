@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout;
 
@@ -22,16 +22,20 @@ pub(crate) struct Service {
     pub admin: String,
     /// The claim gateway, if one is configured.
     pub claims: Option<String>,
+    /// The log up to the end of the banner.
+    pub start_log: String,
 }
 
 impl Service {
     /// Starts it, behind the words of `under` if there are any, and returns once it listens.
     pub(crate) async fn start(workplace: &Workplace, under: &[&str]) -> Self {
-        let mut child = command_under(under, &["serve", "--config", "dispatcher.toml"])
-            .current_dir(workplace.path(""))
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = command_under(under, &["serve", "--config", "dispatcher.toml"]);
+        Self::spawn(command.current_dir(workplace.path(""))).await
+    }
+
+    /// Runs a command that serves, and returns once it listens.
+    pub(crate) async fn spawn(command: &mut Command) -> Self {
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
 
         // The log is always read, so that a full pipe never blocks the service.
         let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
@@ -62,6 +66,7 @@ impl Service {
                     url,
                     admin,
                     claims,
+                    start_log: log.join("\n"),
                 };
             }
             log.push(line);

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::destinations::Destinations;
 use self::senders::Senders;
 use self::service::Service;
+use crate::cli::sign_in;
 
 const SECRET: &str = "a secret that GitHub knows too";
 const HOOKS_PER_TENANT: usize = 1_000;
@@ -90,7 +91,7 @@ async fn demo() -> Result<Exit> {
         let mut signals = Signals::listen()?;
         tell(&format!(
             "dashboard: {} (press Ctrl-C to exit)",
-            service.admin_url
+            sign_in::banner_url(service.admin)
         ));
         signals.next().await;
     }

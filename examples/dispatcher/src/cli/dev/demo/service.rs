@@ -1,9 +1,11 @@
 //! Runs `dispatcher serve` as a child process, and calls its admin API.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use reqwest::{Client, RequestBuilder};
+use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -11,6 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
 use super::SECRET;
+use crate::http::local_token;
 
 const CONFIG: &str = include_str!("../../../../demo/demo.toml");
 
@@ -19,7 +22,7 @@ pub(super) struct Service {
     child: Option<Child>,
     client: Client,
     ingest_url: watch::Sender<String>,
-    pub(super) admin_url: String,
+    pub(super) admin: SocketAddr,
     _directory: TempDir,
 }
 
@@ -48,7 +51,7 @@ impl Service {
             child: None,
             client,
             ingest_url: watch::Sender::default(),
-            admin_url: String::new(),
+            admin: (Ipv4Addr::LOCALHOST, 0).into(),
             _directory: directory,
         };
         service.restart().await?;
@@ -73,8 +76,13 @@ impl Service {
         while let Some(line) = lines.next_line().await? {
             if let Some(url) = line.strip_prefix("hooks    POST ") {
                 self.ingest_url.send_replace(url.to_owned());
-            } else if let Some(url) = line.strip_prefix("page     ") {
-                url.clone_into(&mut self.admin_url);
+            } else if let Some(address) = line.strip_prefix("page     http://") {
+                self.admin = address.parse()?;
+                ensure!(
+                    self.token().is_some(),
+                    "`dispatcher serve` has no admin token: {}",
+                    log.join("\n")
+                );
                 // A full pipe would block the service.
                 tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
                 return Ok(());
@@ -96,8 +104,8 @@ impl Service {
     }
 
     pub(super) async fn put_sink(&self, tenant: &str, sink: Value) -> Result<()> {
-        let url = format!("{}/v1/tenants/{tenant}/sinks", self.admin_url);
-        call(
+        let url = format!("http://{}/v1/tenants/{tenant}/sinks", self.admin);
+        self.call(
             self.client
                 .put(url)
                 .body(json!({"sinks": [sink]}).to_string()),
@@ -123,16 +131,22 @@ impl Service {
     }
 
     async fn get(&self, path: &str) -> Result<Value> {
-        call(self.client.get(format!("{}{path}", self.admin_url))).await
+        self.call(self.client.get(format!("http://{}{path}", self.admin)))
+            .await
     }
-}
 
-async fn call(request: RequestBuilder) -> Result<Value> {
-    let response = request.send().await?;
-    let (status, body) = (response.status(), response.text().await?);
-    ensure!(
-        status.is_success(),
-        "the admin API returned {status}: {body}"
-    );
-    Ok(serde_json::from_str(&body)?)
+    async fn call(&self, request: RequestBuilder) -> Result<Value> {
+        let token = self.token().context("`dispatcher serve` has stopped")?;
+        let response = request.bearer_auth(token.expose_secret()).send().await?;
+        let (status, body) = (response.status(), response.text().await?);
+        ensure!(
+            status.is_success(),
+            "the admin API returned {status}: {body}"
+        );
+        Ok(serde_json::from_str(&body)?)
+    }
+
+    fn token(&self) -> Option<SecretString> {
+        local_token::find(&[self.admin.ip()], self.admin.port()).map(|service| service.token)
+    }
 }
