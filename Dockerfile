@@ -17,6 +17,7 @@ RUN apt-get update \
     && install -d -o dispatcher -m 0700 /var/lib/dispatcher
 COPY --from=build /src/target/release/dispatcher /src/target/release/worker /usr/local/bin/
 USER 10001
+# Without admin.auth, `serve` also stores its admin token here, where `docker exec` commands find it.
 WORKDIR /var/lib/dispatcher
 VOLUME /var/lib/dispatcher
 EXPOSE 4000

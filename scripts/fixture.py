@@ -43,10 +43,11 @@ CONFIG = """\
 http = { ip = "127.0.0.1", port = 0 }
 admin = { port = 0 }
 store = { url = "${STORE_URL}", keep = "18000d" }
-claim_check = { url = "${CLAIMS_URL}", port = 0 }
+claim_check = { url = "${CLAIMS_URL}", port = 0, auth.mode = "none" }
 dispatch = { retry = { base_ms = 300000 } }
 
 [sources.shop]
+verify.type = "none"
 dedupe = { header = "X-Event-Id" }
 sinks = ["main"]
 """
@@ -62,6 +63,7 @@ on_verify_failure = "quarantine"
 sinks = ["main"]
 
 [sources.filtered]
+verify.type = "none"
 event_type = { json = "type" }
 sinks = [{ name = "main", filter = { event_type = "wanted" } }]
 """

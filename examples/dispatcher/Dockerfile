@@ -3,6 +3,7 @@
 #   docker build -t dispatcher -f examples/dispatcher/Dockerfile target/release
 #   docker run -p 4000:4000 -v hooks:/var/lib/dispatcher -v ./dispatcher.toml:/etc/dispatcher.toml:ro \
 #       -e GITHUB_SECRET --stop-timeout 40 dispatcher
+# Without admin.auth, the admin token is in the volume: docker exec CONTAINER dispatcher status
 # Load balancers ask port 4000 for /ready.
 FROM debian:trixie-slim
 RUN apt-get update \

@@ -37,6 +37,7 @@ from scenarios.harness.servers import start_sqs
 from scenarios.harness.testbed import HOST, testbed
 
 Error = TypeVar("Error", bound=Exception)
+UNVERIFIED = {"type": "none"}
 
 
 def raises(kind: type[Error], call: Callable[[], object]) -> Error:
@@ -107,7 +108,8 @@ async def check_admin(node: Node) -> None:
     log = [{"type": "log"}]
     github = {"type": "github", "secret": "s3"}
     assert sources.server_version()
-    made = sources.create_source("acme", "billing", SourceSpec(sinks=log))
+    plain = SourceSpec(sinks=log, verify=UNVERIFIED)
+    made = sources.create_source("acme", "billing", plain)
     assert made.ingest_path == "/webhooks/acme.billing"
     assert (await node.ingest("acme.billing", b"{}"))["status"] == "accepted"
     assert sources.get_source("acme", "billing").source_id == "acme.billing"
@@ -124,12 +126,12 @@ async def check_admin(node: Node) -> None:
     assert refused.code == "invalid_filter"
     missing = raises(SourceNotFoundError, lambda: sources.get_source("acme", "billing"))
     assert missing.body["error"] == "source_not_found"
-    nobody = SourceSpec(sinks=[])
+    nobody = SourceSpec(sinks=[], verify=UNVERIFIED)
     assert raises(
         SourceInvalidError, lambda: sources.create_source("acme", "bad", nobody)
     ).message
-    sources.create_source("acme", "twice", SourceSpec(sinks=log))
-    again = partial(sources.create_source, "acme", "twice", SourceSpec(sinks=log))
+    sources.create_source("acme", "twice", plain)
+    again = partial(sources.create_source, "acme", "twice", plain)
     assert raises(SourceConflictError, again).status == 409
 
 
@@ -160,11 +162,13 @@ async def check_differences(node: Node) -> None:
     url = f"{node.ingest_url}/unused"
     http: Config = {"type": "http", "url": url, "allow_private": True}
     accepted = http | {"allow_unsigned": True, "ordered": True}
-    sources.create_source("acme", "http", SourceSpec([accepted]))
+    sources.create_source("acme", "http", SourceSpec([accepted], UNVERIFIED))
     for sink in [http | {"method": "put"}, {"type": "rabbitmq"}]:
         raises(
             SourceInvalidError,
-            partial(sources.create_source, "acme", "bad", SourceSpec([sink])),
+            partial(
+                sources.create_source, "acme", "bad", SourceSpec([sink], UNVERIFIED)
+            ),
         )
 
 
@@ -182,8 +186,12 @@ async def main(dispatcher: Path) -> None:
             "claim_check": {
                 "url": f"file://{bed.directory}/claims",
                 "port": claims_port,
+                "auth": {"mode": "none"},
             },
-            "sources": {"demo": {"sinks": ["narrow"]}, "github": github},
+            "sources": {
+                "demo": {"verify": UNVERIFIED, "sinks": ["narrow"]},
+                "github": github,
+            },
             "sinks": {
                 # Too small for the messages of this check, which become dead letters.
                 "narrow": queue | {"max_message_bytes": 1024},

@@ -49,7 +49,11 @@ def configuration(store_url: str, mock: Destination) -> Config:
         "store": {"url": store_url},
         "dispatch": {"retry": {"base_ms": 300_000}},
         "sources": {
-            "shop": {"event_type": {"json": "type"}, "sinks": routes},
+            "shop": {
+                "verify": {"type": "none"},
+                "event_type": {"json": "type"},
+                "sinks": routes,
+            },
             "signed": signed,
         },
         "sinks": sinks,
@@ -66,7 +70,8 @@ async def seed(node: Node) -> dict[str, str]:
     sink = {"name": "out", "kind": "log"}
     await node.put_sinks("acme", sink)
     await node.put_sinks("deleted", sink)
-    await node.post("/v1/tenants/acme/sources", name="seeded", sinks=[sink])
+    source = {"name": "seeded", "verify": {"type": "none"}, "sinks": [sink]}
+    await node.request("POST", "/v1/tenants/acme/sources", source)
     # A replay to a paused sink stays unfinished.
     await node.post("/v1/sinks/rejecting/pause")
     return {

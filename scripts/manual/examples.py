@@ -16,8 +16,6 @@ CHECKS = {
 # Valid as a token, and as a key in hex or base64.
 SECRET = "0123456789abcdef" * 4
 QUEUE_URL = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks.fifo"
-# An example about another topic may omit the verification of its source.
-UNVERIFIED = re.compile(r"(?m)^warning: .*\.verify: is not set, .*\n")
 
 
 def complete(fragment: str) -> str:
@@ -60,7 +58,6 @@ def problems(page: Path) -> Iterator[str]:
         with tempfile.TemporaryDirectory() as folder:
             result = check(block[1], textwrap.dedent(block[2]), Path(folder))
         # An example must not cause a warning either.
-        stderr = UNVERIFIED.sub("", result.stderr)
-        if result.returncode or stderr:
+        if result.returncode or result.stderr:
             line = text.count("\n", 0, block.start()) + 1
-            yield f"{page}:{line}: {stderr.strip()}"
+            yield f"{page}:{line}: {result.stderr.strip()}"

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 from .page import Page
 from .terminal import SHELLS, Terminal, require, wait_until
@@ -19,6 +19,7 @@ from .terminal import SHELLS, Terminal, require, wait_until
 HOST = "127.0.0.1"
 HANDLER_PORT, INGEST_PORT, ADMIN_PORT, SQS_PORT = 3000, 4000, 4002, 9324
 SQS_STARTED, SERVICE_STARTED = "SQS at", "dispatcher.db"
+TOKEN_FILE = ".local/state/dispatcher/admin-token"
 STOP = "kill $sqs_pid $serve_pid"
 
 
@@ -53,16 +54,6 @@ def programs_have_stopped() -> bool:
     return True
 
 
-def api(path: str) -> Any:
-    url = f"http://{HOST}:{ADMIN_PORT}/v1/{path}"
-    with build_opener(ProxyHandler({})).open(url, timeout=30) as response:
-        return json.load(response)
-
-
-def stored_hooks() -> dict[str, Any]:
-    return {hook["id"]: hook for hook in api("hooks")["entries"]}
-
-
 class Story:
     def __init__(self, shell: str, terminal: Terminal, folder: Path) -> None:
         self._shell = shell
@@ -70,6 +61,17 @@ class Story:
         self._folder = folder
         self._config = folder / "dispatcher.toml"
         self._start_block = ""
+
+    def _api(self, path: str) -> Any:
+        # The folder is also the home of the terminals.
+        token = (self._folder / TOKEN_FILE).read_text().strip()
+        url = f"http://{HOST}:{ADMIN_PORT}/v1/{path}"
+        request = Request(url, headers={"Authorization": f"Bearer {token}"})
+        with build_opener(ProxyHandler({})).open(request, timeout=30) as response:
+            return json.load(response)
+
+    def _stored_hooks(self) -> dict[str, Any]:
+        return {hook["id"]: hook for hook in self._api("hooks")["entries"]}
 
     def quickstart(self, page: Page) -> None:
         run = self._terminal.run
@@ -117,7 +119,7 @@ class Story:
         run(page.take(section))
         run(trigger.replace("acme", "initech"), "delivered")
         run(page.take(section))
-        tenants = json.dumps(api("tenants"))
+        tenants = json.dumps(self._api("tenants"))
         require("acme" in tenants and "initech" not in tenants, "initech to be gone")
 
     def send(self, page: Page, received: list[bytes]) -> None:
@@ -130,7 +132,7 @@ class Story:
         trigger = "dispatcher trigger shop --tenant acme"
         run("dispatcher tenants pause acme")
         run(f"{trigger} --no-wait")
-        saved = stored_hooks()
+        saved = self._stored_hooks()
         sources = {hook["source_id"] for hook in saved.values()}
         require(sources == {"github", "shop"}, "hooks of every recipe")
         run(page.take("Back up"))
@@ -143,11 +145,14 @@ class Story:
         self._config.write_text(config + page.take("Restore", "toml"))
         received.clear()
         self._start()
-        require(stored_hooks().keys() == saved.keys(), "exactly the backup's hooks")
+        require(
+            self._stored_hooks().keys() == saved.keys(), "exactly the backup's hooks"
+        )
         run("dispatcher tenants resume acme")
         wait_until(
             lambda: any(
-                it["kind"] == "delivery_paused" for it in api("status")["problems"]
+                it["kind"] == "delivery_paused"
+                for it in self._api("status")["problems"]
             ),
             "the status to show the pause",
         )

@@ -39,7 +39,7 @@ function configuration(endpoint) {
   // Only acme receives hooks, so nothing is sent to the HTTP sinks.
   return `
 http = { ip = "127.0.0.1", port = 0, drain_delay_ms = 0 }
-admin.port = 0
+admin = { port = 0, auth.mode = "none" }
 sources.github = { provider = "github", secret = "${SECRET}", sinks = ["main", "billing", "crm"] }
 tenants = { acme.sinks = ["acme"], globex.sinks = ["globex"], initech.sinks = ["initech"] }
 ${SINKS.map(sink).join('\n')}

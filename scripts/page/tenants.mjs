@@ -3,9 +3,10 @@
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 
-export async function walkTenants({ page, hooks, admin, picture, firstLine, confirm }) {
+export async function walkTenants({ page, hooks, admin, token, picture, firstLine, confirm }) {
   async function api(method, path, body) {
-    const response = await fetch(`${admin}/v1/${path}`, { method, body: JSON.stringify(body) });
+    const headers = { authorization: `Bearer ${token}` };
+    const response = await fetch(`${admin}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, await response.text());
   }
   const source = (secret, wanted) => ({
@@ -67,7 +68,7 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
 
   // Without the tenant's last sink, the backlog of a source that follows it is not delivered.
   await api('PUT', 'tenants/t10/sinks', { sinks: [sinks[0]] });
-  await api('POST', 'tenants/t10/sources', { name: 'billing' });
+  await api('POST', 'tenants/t10/sources', { name: 'billing', verify: { type: 'none' } });
   await fetch(`${hooks}/webhooks/t10/billing`, { method: 'POST', body });
   await page.goto(`${admin}/#tenant?tenant=t10`);
   await page.getByRole('button', { name: /^Remove/ }).click();

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
-import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
@@ -21,7 +21,8 @@ const started = [];
 
 /** Starts the program and waits until it prints `ready`. Returns it with the URLs that it printed. */
 async function start(ready, ...args) {
-  const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
+  const env = { ...process.env, XDG_STATE_HOME: folder };
+  const child = spawn(program, args, { env, stdio: ['ignore', 'pipe', 'pipe'] });
   started.push(child);
   let printed = '';
   for (const stream of [child.stdout, child.stderr]) stream.on('data', (text) => (printed += text));
@@ -73,6 +74,7 @@ port = 0
 url = "sqlite:${folder}/hooks.db"
 
 [sources.github]
+verify.type = "none"
 sinks = ["main"]
 
 [sinks.main]
@@ -96,9 +98,19 @@ secret_access_key = "test"
   const firstLine = (text) => page.locator('.say', { hasText: text }).waitFor();
   const confirm = () => page.locator('dialog .primary').click();
 
-  // The queue does not exist: four hooks are dead letters. At the fifth the sink rests, and hooks wait.
+  // A link signs in, both in a tab that is asking for a token and in a new one.
+  const token = readFileSync(join(folder, 'dispatcher/admin-token'), 'utf8').trim();
   await page.goto(admin);
+  await page.getByRole('dialog').getByText('dispatcher dashboard').waitFor();
+  await page.goto(`${admin}/#token=${token}`);
   await firstLine('Healthy');
+  await page.evaluate(() => sessionStorage.clear());
+  await page.goto('about:blank');
+  await page.goto(`${admin}/#token=${token}`);
+  await firstLine('Healthy');
+  assert.equal(page.url(), `${admin}/`, 'the token leaves the address bar');
+
+  // The queue does not exist: four hooks are dead letters. At the fifth the sink rests, and hooks wait.
   for (let dead = 1; dead <= 4; dead++) {
     await send();
     await page.locator('nav b', { hasText: dead }).waitFor();
@@ -133,7 +145,7 @@ secret_access_key = "test"
 
   assert.deepEqual(received(endpoint, queue).sort(), sent.sort(), 'the queue holds each hook once');
 
-  await walkTenants({ page, hooks, admin, picture, firstLine, confirm });
+  await walkTenants({ page, hooks, admin, token, picture, firstLine, confirm });
 }
 
 /** Runs a test in its own browser context. A script error or a violation of the CSP fails it. */

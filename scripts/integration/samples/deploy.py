@@ -374,6 +374,11 @@ async def check_systemd(bed: Testbed, dispatcher: Path) -> None:
     worker = replace(setting("worker.service", "ExecStart"), local).split()
     require_success([*worker, "--check"], variables)
 
+    gateway = tomllib.loads(config.read_text())["claim_check"]
+    client = tomllib.loads((folder / "worker.toml").read_text())["claim_check"]
+    tokens = [entry["token"] for entry in gateway["auth"]["tokens"]]
+    require(client["token"] in tokens, "the worker needs a token of the gateway")
+
 
 async def main(dispatcher: Path) -> None:
     for check in [check_compose, check_kubernetes, check_systemd]:

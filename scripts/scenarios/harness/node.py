@@ -25,6 +25,7 @@ def configuration(store_url: str, **sinks: Config) -> Config:
     sources = {
         name: {
             "sinks": [name],
+            "verify": {"type": "none"},
             "trust_url_tenant": True,
             "dedupe": {"header": EVENT_HEADER},
         }
@@ -81,11 +82,15 @@ class Node:
         return self._process.returncode
 
     def configure(self, config: Config) -> None:
-        """Writes the file that the next reload or restart reads."""
+        """Writes the file that the next reload or restart reads.
+
+        Without `admin.auth`, the admin API is opened, in a way that every release accepts.
+        """
         listeners = {
             table: config.get(table, {}) | address
             for table, address in self._listeners.items()
         }
+        listeners["admin"].setdefault("auth", {"mode": "none"})
         self._config.write_text(tomli_w.dumps(config | listeners))
 
     async def kill(self) -> None:
