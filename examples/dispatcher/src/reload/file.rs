@@ -50,6 +50,16 @@ impl Listener {
             );
         }
     }
+
+    fn replace(&self, section: &str, access: Access) {
+        let current = self.access.load();
+        if access.is_open() && !current.is_open() {
+            warn(&format!(
+                "{section}.auth: a reload never opens a listener; it requires a token until a restart"
+            ));
+        }
+        self.access.store(Arc::new(access.replacing(&current)));
+    }
 }
 
 /// A new file together with the stored tenants and sources, ready to be applied.
@@ -135,10 +145,15 @@ impl Live {
             tracing::warn!(%error, "cannot record dispatch.paused; its time counts as retry time");
         }
         dispatcher.set_paused(config.settings.paused);
-        self.0.admin.access.store(Arc::new(config.access));
-        if let (Some(gateway), Some(claims)) = (&self.0.gateway, config.claim_check) {
-            gateway.access.store(Arc::new(claims.access));
+        if let Some(gateway) = &self.0.gateway {
+            // A gateway that the file has dropped runs until a restart, but loses its own tokens.
+            let access = match config.claim_check {
+                Some(claims) => claims.access,
+                None => Access::default().with_tokens_of(&config.access),
+            };
+            gateway.replace("claim_check", access);
         }
+        self.0.admin.replace("admin", config.access);
         self.warn_of_tokens(&reused);
 
         catalog.report(&self.broken());

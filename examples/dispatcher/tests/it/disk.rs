@@ -124,7 +124,7 @@ fn with_claim_folder(queue_url: &str) -> Workplace {
 http = {{ ip = "127.0.0.1", port = 0, prefix = "/in" }}
 admin.port = 0
 store.url = "sqlite:disk/hooks.db"
-claim_check = {{ url = "file://{}/claims", port = 0 }}
+claim_check = {{ url = "file://{}/claims", port = 0, auth.mode = "none" }}
 dispatch.retry = {{ base_ms = 10, max_ms = 200 }}
 sources.github = {{ verify.type = "none", sinks = ["main"] }}
 [tenants.acme]

@@ -309,6 +309,7 @@ sinks = ["main", "missing"]
 [claim_check]
 url = "{claims}"
 port = {gateway}
+auth.mode = "none"
 {grace}"#
         );
         workplace.write("dispatcher.toml", &config);

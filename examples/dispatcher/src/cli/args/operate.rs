@@ -312,7 +312,7 @@ impl Operate {
 /// The address of the admin API, and the output format.
 #[derive(Debug, clap::Args)]
 pub struct AdminArgs {
-    /// The admin listener; if it requires a token, set DISPATCHER_TOKEN
+    /// The admin listener; if it has configured tokens, set DISPATCHER_TOKEN
     #[arg(
         long,
         global = true,

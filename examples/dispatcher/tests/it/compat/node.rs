@@ -138,6 +138,7 @@ impl Node {
         let config = workplace
             .read("dispatcher.toml")
             .replace("${STORE_URL}", store_url)
+            .replace("claim_check = { ", "claim_check = { auth.mode = \"none\", ")
             .replace("${CLAIMS_URL}", &claims_url)
             .replace("${SIGNING_SECRET}", "fixture-token")
             .replace("${DOWN_SQS_URL}", "${SQS_URL}")

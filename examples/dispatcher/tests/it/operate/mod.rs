@@ -1,5 +1,6 @@
 //! The admin API and the commands over it, as the person on call uses them.
 
+mod access;
 mod client;
 mod dry_runs;
 mod lanes;

@@ -11,7 +11,9 @@ use crate::support::stores::on_both_stores;
 use crate::wait::{HANG_TIMEOUT, until};
 
 async fn a_reload_reads_secret_files_again() {
-    let mut host = Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0").await;
+    let mut host =
+        Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0\nauth.mode = 'token'")
+            .await;
     host.edit_file(
         "[admin]",
         "[admin]\nauth.tokens = [{ token = \"${file:token}\" }]",
@@ -52,7 +54,9 @@ async fn a_reload_reports_warnings_and_what_needs_a_restart() {
 }
 
 async fn a_change_of_the_claim_check_url_is_reported() {
-    let mut host = Host::start("[claim_check]\nurl = \"file://{dir}before\"\nport = 0").await;
+    let mut host =
+        Host::start("[claim_check]\nurl = \"file://{dir}before\"\nport = 0\nauth.mode = 'none'")
+            .await;
     let by_claim = with(host.sink("out", "new"), "inline_max_bytes", 1);
     host.put_sinks(ACME, json!([by_claim])).await;
     host.send("acme/shop", "a large body").await;

@@ -83,7 +83,9 @@ async fn a_new_tenant_does_not_inherit_a_pause() {
 }
 
 async fn an_erased_tenant_leaves_no_trace_in_the_api_or_on_disk() {
-    let host = Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0").await;
+    let host =
+        Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0\nauth.mode = 'none'")
+            .await;
     let by_claim = |queue| with(host.sink("out", queue), "inline_max_bytes", 1);
     host.put_sinks("/v1/tenants/globex/sinks", json!([by_claim("other")]))
         .await;

@@ -15,7 +15,8 @@ use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{client_builder, has, stored_bodies};
 use crate::wait::{eventually, until};
 
-const CLAIM_CHECK: &str = "[claim_check]\nurl = \"file://{dir}claims\"\nport = 0";
+const CLAIM_CHECK: &str =
+    "[claim_check]\nurl = \"file://{dir}claims\"\nport = 0\nauth.mode = 'token'";
 const TOKENS: &str = r#"
 [[admin.auth.tokens]]
 token = "token-of-the-operator"
