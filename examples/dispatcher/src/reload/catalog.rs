@@ -7,7 +7,7 @@ use dispatch_api::routes::RouteId;
 use metrics::gauge;
 use serde_json::Value;
 
-use super::Broken;
+use super::{Broken, DeletedName};
 use crate::config::managed::{TenantSecret, follows_tenant, route_id};
 use crate::config::{Config, Definitions, SinkInfo};
 use crate::model::{ConfigKey, ConfigRow, Spec, Stored};
@@ -23,12 +23,23 @@ impl Broken {
     pub(crate) fn awaits_sinks(&self) -> bool {
         self.error == AWAITS_SINKS
     }
+
+    /// Whether it is a deleted tenant that the file names.
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.error == error_of_withheld(&self.tenant)
+    }
+}
+
+fn error_of_withheld(tenant: &str) -> String {
+    DeletedName(tenant.to_owned()).to_string()
 }
 
 pub(super) struct Catalog {
     pub(super) file: Arc<Definitions>,
     pub(super) redacted_file: Value,
     pub(super) sinks: BTreeMap<String, SinkInfo>,
+    /// The deleted tenants that the file names.
+    pub(super) withheld: BTreeSet<String>,
     entries: BTreeMap<ConfigKey, Entry>,
     /// The keys of the entries that have an error.
     broken: BTreeSet<ConfigKey>,
@@ -87,6 +98,7 @@ impl Catalog {
             file: Arc::clone(&config.definitions),
             redacted_file: config.shown.clone(),
             sinks: config.sinks.iter().map(by_name).collect(),
+            withheld: BTreeSet::new(),
             entries: BTreeMap::new(),
             broken: BTreeSet::new(),
             outdated: BTreeSet::new(),
@@ -108,6 +120,10 @@ impl Catalog {
 
     pub(super) fn has_tenant(&self, tenant: &str) -> bool {
         self.file.routes.tenants.contains_key(tenant) || self.entries_of(tenant).next().is_some()
+    }
+
+    pub(super) fn has_living_tenant(&self, tenant: &str) -> bool {
+        self.has_tenant(tenant) && !self.withheld.contains(tenant)
     }
 
     /// If there is no such tenant yet, one whose name differs only in case.
@@ -156,8 +172,11 @@ impl Catalog {
         holders.find(|holder| *holder != tenant).map(str::to_owned)
     }
 
-    /// Why the deliveries of an entry stay pending.
+    /// Why the hooks of a tenant or source are not delivered.
     pub(super) fn error_of(&self, key: &ConfigKey) -> Option<String> {
+        if key.source.is_none() && self.withheld.contains(&key.tenant) {
+            return Some(error_of_withheld(&key.tenant));
+        }
         let error = self.entries.get(key)?.error.clone();
         error.or_else(|| {
             self.awaiting_sinks
@@ -246,8 +265,10 @@ impl Catalog {
 
     /// Sorted.
     pub(super) fn broken(&self) -> Vec<Broken> {
-        self.broken
-            .union(&self.awaiting_sinks)
+        let withheld = self.withheld.iter().map(|name| ConfigKey::tenant(name));
+        let stored = self.broken.union(&self.awaiting_sinks).cloned();
+        BTreeSet::from_iter(stored.chain(withheld))
+            .iter()
             .map(|key| Broken {
                 tenant: key.tenant.clone(),
                 source: key.source.clone(),
@@ -263,12 +284,18 @@ impl Catalog {
 
         let new = broken.iter().filter(|it| before.binary_search(it).is_err());
         for new in new.take(MAX_LOGGED) {
+            let summary = match new.is_withheld() {
+                true => "the configuration file names a deleted tenant; its hooks get 503",
+                false => {
+                    "cannot use a stored tenant or source; the affected deliveries stay pending"
+                }
+            };
             tracing::error!(
                 tenant = new.tenant,
                 source = new.source,
                 error = new.error,
                 broken = broken.len(),
-                "cannot use a stored tenant or source; the affected deliveries stay pending"
+                "{summary}"
             );
         }
 

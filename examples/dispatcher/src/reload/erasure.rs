@@ -79,14 +79,14 @@ impl Live {
         hooks: &mut u64,
     ) -> Result<ErasureStage, ChangeError> {
         let (backend, tenant) = (self.0.store.backend(), &*erasure.tenant);
-        // The name can be reused at any moment, by a reload or through another node.
+        // The name can be reused before the erasure is complete.
         let cutoff = erasure.cutoff;
         Ok(match erasure.stage {
             ErasureStage::Rows => {
                 *hooks = backend.erase_tenant(tenant, cutoff).await?.hooks;
                 // Not sooner, because the pauses may hold back the deliveries of a replay.
                 self.refresh().await?;
-                if !self.catalog().has_tenant(tenant) {
+                if !self.catalog().has_living_tenant(tenant) {
                     self.lift_pauses(tenant).await?;
                 }
                 ErasureStage::Bodies

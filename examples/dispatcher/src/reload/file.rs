@@ -1,5 +1,6 @@
 //! Reloads the configuration file.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::catalog::Catalog;
-use super::{ChangeError, Live, blocking, compiler, update};
+use super::names::Vacant;
+use super::{ChangeError, DeletedName, Live, blocking, compiler, update};
 use crate::claim_check::MOVE_BODIES;
 use crate::config::managed::Compiler;
 use crate::config::{Config, ConfigFile, SinkFactory, is_exposed};
@@ -98,6 +100,9 @@ impl Live {
             mut config,
             catalog,
         } = self.prepare()?;
+        let vacant = Vacant::in_file(&catalog, self.router().state);
+        check_names(vacant.deleted(&self.0.store).await?)?;
+        config.sources.attach(self.router().state);
 
         config.warn(&self.0.path);
         for section in config.definitions.sections_needing_restart(&self.0.initial) {
@@ -108,10 +113,6 @@ impl Live {
             warn(&format!("claim_check.url has changed; {MOVE_BODIES}"));
         }
 
-        let definitions = Arc::clone(&config.definitions);
-        let reused = self.reused_by(&definitions).await?;
-        self.check_inbox(&reused).await?;
-        self.prepare_names(&reused).await?;
         let change = update::full_change(&mut config, &catalog, writer.applied.revision);
 
         // Neither the old routes nor the new ones deliver unless their own file says so.
@@ -139,7 +140,6 @@ impl Live {
         if let (Some(gateway), Some(claims)) = (&self.0.gateway, config.claim_check) {
             gateway.access.store(Arc::new(claims.access));
         }
-        self.warn_of_tokens(&reused);
 
         catalog.report(&self.broken());
         *self.catalog_mut() = catalog;
@@ -179,6 +179,15 @@ impl Live {
         check_stored(&current, &catalog, &compiler, is_restricted)?;
         Ok(Prepared { config, catalog })
     }
+}
+
+/// Rejects a file that names deleted tenants.
+fn check_names(deleted: BTreeSet<String>) -> Result<(), Problems> {
+    let mut problems = Problems::new();
+    for name in deleted.into_iter().take(MAX_REPORTED) {
+        problems.add("tenants", DeletedName(name).to_string());
+    }
+    problems.into_result(())
 }
 
 /// Rejects a file that would break or redirect a stored tenant or source. Stopping those that new

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{ChangeError, Live, Removed, check_tenant, detached, warnings};
+use super::{ChangeError, Live, Removed, check_tenant, detached};
 use crate::jobs;
 use crate::model::{Backlog, ConfigKey, Filter, Lives as _, Tenant};
 use crate::store::StoreError;
@@ -93,17 +93,10 @@ impl Live {
     ) -> Result<Removed, ChangeError> {
         check_tenant(tenant)?;
         let backlog = self.check_tenant_removal(tenant, removal).await?;
-        let mut removed = match removal {
+        Ok(match removal {
             Removal::Erase => self.preview_erasure(tenant).await?,
             _ => preview_dead_lettering(tenant, backlog),
-        };
-        removed.warnings.extend(self.warning_of_token(tenant));
-        Ok(removed)
-    }
-
-    fn warning_of_token(&self, tenant: &str) -> Option<String> {
-        let has_token = self.has_token_for(tenant);
-        has_token.then(|| warnings::of_remaining_token(tenant))
+        })
     }
 
     /// Reports what [`Live::delete_source`] would dead-letter.
@@ -149,8 +142,12 @@ impl Live {
     async fn has_past(&self, tenant: &str) -> Result<bool, StoreError> {
         let routing = self.router().state;
         // The default tenant has no successor, as every shared source serves it.
-        if routing.is_vacant(tenant) || tenant == DEFAULT_TENANT {
+        if tenant == DEFAULT_TENANT {
             return Ok(false);
+        }
+        if routing.is_vacant(tenant) {
+            // A deletion revokes a reuse that has defined nothing yet.
+            return self.0.store.backend().is_name_reused(tenant).await;
         }
         let (name, life) = (tenant.to_owned(), routing.life(tenant));
         let hooks = Tenant { name, life }.restrict(Filter::default());
@@ -212,8 +209,6 @@ impl Live {
             self.lift_pauses(&tenant).await?;
         }
 
-        removed.warnings.extend(self.warning_of_token(&tenant));
-
         let (dead_lettered, erased) = (removed.dead_lettered, removed.erased);
         tracing::info!(tenant, dead_lettered, erased, "deleted a tenant");
         Ok(Removed { tenant, ..removed })
@@ -227,7 +222,7 @@ impl Live {
         let life = self.router().state.life(tenant);
         // The successor may be in the file of another node.
         let has_successor =
-            self.catalog().has_tenant(tenant) || backend.is_name_reused(tenant).await?;
+            self.catalog().has_living_tenant(tenant) || backend.is_name_reused(tenant).await?;
         let is_of_successor = |at: &i64| has_successor && life.has_time(*at);
         if paused_at.is_some_and(|at| !is_of_successor(&at)) {
             backend.set_tenant_paused(tenant, false).await?;

@@ -6,11 +6,11 @@ use std::ops::Bound;
 use serde_json::Value;
 
 use super::catalog::Catalog;
-use super::feed::Writer;
+use super::feed::{Effects, Writer};
 use super::warnings::{of_followers, of_own_sources};
 use super::{
-    ChangeError, Live, ManagedBy, SinkCheck, TenantChange, TenantPage, TenantSummary, TenantView,
-    check_tenant, detached,
+    ChangeError, DeletedName, IfDeleted, Live, ManagedBy, SinkCheck, TenantChange, TenantPage,
+    TenantSummary, TenantView, check_tenant, detached,
 };
 use crate::config::managed::{Compiled, NO_EVENT_TYPE, source_id};
 use crate::config::{redact, restore_sinks};
@@ -19,11 +19,17 @@ use crate::model::{ConfigKey, Expect, Spec};
 /// The fields of a [`TenantView`] that a request may send back, and that are ignored.
 const READ_ONLY: [&str; 4] = ["error", "managed_by", "paused", "tenant"];
 
-/// A validated change of a tenant's sinks.
+/// A validated change of a tenant.
 struct Plan {
+    /// `None` if the request only reuses the name.
+    definition: Option<Definition>,
+    reuses_name: bool,
+    report: TenantChange,
+}
+
+struct Definition {
     spec: Spec,
     compiled: Compiled,
-    report: TenantChange,
 }
 
 impl Live {
@@ -75,23 +81,44 @@ impl Live {
             managed_by: managed_by(&catalog, tenant),
             sinks: in_file.cloned().or_else(stored),
             paused,
-            error: entry.and_then(|entry| entry.error.clone()),
+            error: catalog.error_of(&ConfigKey::tenant(tenant)),
         })
     }
 
     /// Creates a tenant or replaces its sinks. This node uses them when the call returns.
+    ///
+    /// With [`IfDeleted::Reuse`], an empty `spec` only reuses the name, so that the file or a source
+    /// can define the tenant.
     pub(crate) async fn put_tenant(
         &self,
         tenant: &str,
         spec: Spec,
+        if_deleted: IfDeleted,
     ) -> Result<TenantChange, ChangeError> {
         let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
         detached(async move {
-            let mut writer = live.writer_for(&key.tenant).await?;
-            let plan = live.plan(&writer, &key, spec).await?;
-            writer.put(&key, &plan.spec, Expect::Any).await?;
-            let created = plan.report.created;
-            tracing::info!(tenant = key.tenant, created, "set the sinks of a tenant");
+            let (mut writer, plan) = live.plan(&key, spec, if_deleted).await?;
+            if plan.reuses_name {
+                live.reuse_name(&key.tenant).await?;
+            }
+
+            if let Some(Definition { spec, .. }) = &plan.definition {
+                // An update must not undo a deletion that another node has made since the check.
+                let expect = match live.catalog().entries().contains_key(&key) {
+                    true => Expect::Present,
+                    false => Expect::Any,
+                };
+                if !writer.put(&key, spec, expect).await? {
+                    return Err(DeletedName(key.tenant).into());
+                }
+                let created = plan.report.created;
+                tracing::info!(tenant = key.tenant, created, "set the sinks of a tenant");
+            }
+
+            // Last, because the file may give the tenant the shared sinks.
+            if live.catalog().withheld.contains(&key.tenant) {
+                writer.withhold_deleted().await?;
+            }
             Ok(plan.report)
         })
         .await
@@ -102,14 +129,18 @@ impl Live {
         &self,
         tenant: &str,
         spec: Spec,
+        if_deleted: IfDeleted,
     ) -> Result<TenantChange, ChangeError> {
         let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
         let plan = detached(async move {
-            live.plan(&live.writer_for(&key.tenant).await?, &key, spec)
-                .await
+            let planned = live.plan(&key, spec, if_deleted).await;
+            planned.map(|(_, plan)| plan)
         });
         let mut plan = plan.await?;
-        let checks = self.check_change(tenant, plan.compiled).await;
+        let checks = match plan.definition {
+            Some(definition) => self.check_change(tenant, definition.compiled).await,
+            None => Vec::new(),
+        };
         let warnings = checks.iter().flat_map(SinkCheck::labelled_warnings);
         plan.report.warnings.extend(warnings);
         Ok(TenantChange {
@@ -159,13 +190,72 @@ impl Live {
         catalog.has_tenant(tenant) || ids.any(|id| sources.find(Some(tenant), id).is_ok())
     }
 
+    /// The plan holds until the writer is dropped.
     async fn plan(
+        &self,
+        key: &ConfigKey,
+        spec: Spec,
+        if_deleted: IfDeleted,
+    ) -> Result<(Writer<'_>, Plan), ChangeError> {
+        check_tenant(&key.tenant)?;
+        let (writer, reuses_name) = match if_deleted {
+            IfDeleted::Reject => (self.writer_for(&key.tenant).await?, false),
+            IfDeleted::Reuse => {
+                let writer = self.writer_for_reuse(&key.tenant).await?;
+                (writer, self.is_deleted(&key.tenant).await?)
+            }
+        };
+
+        let plan = if if_deleted == IfDeleted::Reuse && spec.is_empty() {
+            self.plan_name(&writer, &key.tenant, reuses_name).await?
+        } else if reuses_name && self.definitions().overrides(key) {
+            let cause = format!(
+                "the configuration file sets this tenant's sinks, so reuse only its name: run \
+                 `dispatcher tenants set {} --reuse` without a file (the body `{{}}` in the API)",
+                key.tenant
+            );
+            return Err(ChangeError::invalid("sinks", cause));
+        } else {
+            self.plan_sinks(&writer, key, spec, reuses_name).await?
+        };
+        Ok((writer, plan))
+    }
+
+    /// A request that defines nothing. It can be repeated.
+    async fn plan_name(
+        &self,
+        writer: &Writer<'_>,
+        tenant: &str,
+        reuses_name: bool,
+    ) -> Result<Plan, ChangeError> {
+        let effects = match reuses_name {
+            true => writer.preview_reuse(tenant).await?,
+            false => Effects::default(),
+        };
+
+        let report = TenantChange {
+            tenant: tenant.to_owned(),
+            dry_run: false,
+            created: reuses_name,
+            sinks: None,
+            warnings: effects.warnings,
+            checks: Vec::new(),
+            moves: effects.moves,
+        };
+        Ok(Plan {
+            definition: None,
+            reuses_name,
+            report,
+        })
+    }
+
+    async fn plan_sinks(
         &self,
         writer: &Writer<'_>,
         key: &ConfigKey,
         mut spec: Spec,
+        reuses_name: bool,
     ) -> Result<Plan, ChangeError> {
-        check_tenant(&key.tenant)?;
         self.check_owned_by_api(key)?;
 
         spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
@@ -185,15 +275,15 @@ impl Live {
         let report = TenantChange {
             tenant: key.tenant.clone(),
             dry_run: false,
-            created: !self.catalog().has_tenant(&key.tenant),
+            created: !self.catalog().has_living_tenant(&key.tenant),
             sinks: self.redacted_sinks(&spec),
             warnings,
             checks: Vec::new(),
             moves: effects.moves,
         };
         Ok(Plan {
-            spec,
-            compiled,
+            definition: Some(Definition { spec, compiled }),
+            reuses_name,
             report,
         })
     }
@@ -249,7 +339,7 @@ fn summarize(catalog: &Catalog, tenant: &str, paused: bool) -> TenantSummary {
         sinks: sinks_in_file.unwrap_or_default().to_vec(),
         sources: Vec::new(),
         paused,
-        error: None,
+        error: catalog.error_of(&ConfigKey::tenant(tenant)),
     };
 
     for (key, entry) in catalog.entries_of(tenant) {

@@ -178,7 +178,8 @@ pub(crate) struct SourceView {
     pub(crate) spec: Map<String, Value>,
 }
 
-/// A stored tenant or source that this node cannot build. The affected deliveries stay pending.
+/// A stored tenant or source that this node cannot build, whose deliveries stay pending, or a deleted
+/// tenant that its configuration file names, whose hooks get 503.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Broken {
     pub(crate) tenant: String,

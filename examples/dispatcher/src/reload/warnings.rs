@@ -38,22 +38,6 @@ pub(super) fn of_reuse(moves: &[BacklogMove]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Warns that a deleted tenant's token would serve a successor.
-pub(super) fn of_remaining_token(tenant: &str) -> String {
-    format!(
-        "a token has the scope `tenant:{tenant}`: remove it from the configuration file, because it \
-         can read the data of any later tenant with this name"
-    )
-}
-
-/// The same when the successor is created.
-pub(super) fn of_inherited_token(tenant: &str) -> String {
-    format!(
-        "tenant: a deleted tenant had the name `{tenant}`, and a token has the scope `tenant:{tenant}`: \
-         if that is the deleted tenant's token, remove it, because it can read the new tenant's data"
-    )
-}
-
 /// Names the tenant's sources that have their own sinks, and so do not follow a change.
 pub(super) fn of_own_sources(ids: &[String]) -> Option<String> {
     Some(format!(

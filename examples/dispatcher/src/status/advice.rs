@@ -108,7 +108,7 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
             "If `dispatcher tenants list --broken` still lists it, repair its definition.",
         ),
         "tenant_deleted" => (
-            "their tenant was deleted while they arrived",
+            "their tenant was deleted",
             "Stop the deleted tenant's senders.",
         ),
         "method_not_allowed" => ("the method is not POST", "Check the sender's settings."),

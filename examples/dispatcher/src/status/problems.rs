@@ -121,10 +121,15 @@ fn broken(all: &[Broken]) -> Option<Problem> {
         (!group.is_empty()).then(|| format!("{start} {list}."))
     };
 
-    let (awaiting, unloaded): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.awaits_sinks());
+    let (withheld, stored): (Vec<_>, Vec<_>) = all.iter().partition(|it| it.is_withheld());
+    let (awaiting, unloaded) = stored.into_iter().partition(|it| it.awaits_sinks());
     let sentences = [
         sentence("Cannot load", unloaded),
         sentence("No sink receives the hooks of", awaiting),
+        sentence(
+            "Hooks are rejected, because the file names the deleted",
+            withheld,
+        ),
     ];
     let summary = Vec::from_iter(sentences.into_iter().flatten()).join(" ");
     let advice = format!("{}: {}.", label(first), first.error);

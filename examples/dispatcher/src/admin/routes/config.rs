@@ -72,6 +72,9 @@ impl From<ChangeError> for ApiError {
             ChangeError::SourceExists => Self::conflict("source_exists"),
             ChangeError::DefinedInFile => Self::conflict("tenant_read_only")
                 .with_message("the configuration file defines this tenant; change it there"),
+            ChangeError::Deleted(name) => {
+                Self::conflict("tenant_deleted").with_message(name.to_string())
+            }
             ChangeError::HasDeliveries(backlog) => Self::conflict("source_has_deliveries")
                 .with_backlog(backlog.pending, backlog.in_flight),
             ChangeError::Store(error) => error.into(),

@@ -5,12 +5,12 @@ use axum::Json;
 use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{JsonBody, Path, Query, QueryAndBody, QueryAndDryRun};
 use crate::admin::types::{
-    DeleteTenant, DryRun, ErrorBody, Filtered, Page, Paging, PendingDeliveries, Removed,
+    DeleteTenant, DryRun, ErrorBody, Filtered, Page, Paging, PendingDeliveries, Removed, SetTenant,
     TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
-use crate::reload::{ChangeError, Removal};
+use crate::reload::{ChangeError, IfDeleted, Removal};
 
 const UNPAGED: usize = i32::MAX as usize;
 use crate::store::report::Resume;
@@ -68,25 +68,35 @@ pub(super) async fn get_tenant_sinks(
 
 /// Replace a tenant's sinks
 ///
-/// Creates the tenant if necessary. Its backlog moves to the new sinks.
+/// Creates the tenant if necessary. Its backlog moves to the new sinks. The name of a deleted tenant
+/// requires `reuse`.
 #[utoipa::path(
-    put, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", params(DryRun),
+    put, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", params(SetTenant, DryRun),
     request_body(content = TenantDefinition, example = json!({"sinks": [{"name": "out", "kind": "log"}]})),
     responses(
         (status = 200, description = "The change, or its preview.", body = TenantChange),
-        (status = 409, description = "`tenant_read_only` or `store_conflict`.", body = ErrorBody),
+        (status = 409, description = "`tenant_deleted`, `tenant_read_only` or `store_conflict`.", body = ErrorBody),
     ),
 )]
 pub(super) async fn put_tenant_sinks(
     operator: Context,
     Path(tenant): Path<String>,
-    Query(query): Query<DryRun>,
+    Query(query): Query<Filtered<SetTenant, DryRun>>,
     body: ApiResult<JsonBody<TenantDefinition>>,
 ) -> ApiResult<Json<TenantChange>> {
     let JsonBody(TenantDefinition(spec)) = body.map_err(sinks_error)?;
-    let change = match query.dry_run {
-        true => operator.live.preview_tenant(&tenant, spec).await,
-        false => operator.live.put_tenant(&tenant, spec).await,
+    let if_deleted = match query.filter.reuse {
+        true => IfDeleted::Reuse,
+        false => IfDeleted::Reject,
+    };
+    let change = match query.options.dry_run {
+        true => {
+            operator
+                .live
+                .preview_tenant(&tenant, spec, if_deleted)
+                .await
+        }
+        false => operator.live.put_tenant(&tenant, spec, if_deleted).await,
     };
     change.map(Json).map_err(sinks_error)
 }
@@ -143,6 +153,8 @@ async fn set_paused(
 }
 
 /// Delete a tenant and its API-managed sources
+///
+/// The name is then rejected until a request reuses it.
 ///
 /// Erasing can take minutes on a large store. It continues if the client disconnects, and can be
 /// repeated. It also requires `dlq:write` and `quarantine:write`.

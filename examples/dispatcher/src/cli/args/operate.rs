@@ -444,7 +444,12 @@ pub enum TenantCommand {
         /// The name of the tenant
         tenant: String,
         /// A JSON object with the key "sinks"; `-` reads standard input
-        file: PathBuf,
+        #[arg(required_unless_present = "reuse")]
+        file: Option<PathBuf>,
+        /// Accept the name of a deleted tenant, whose tokens, senders and queues then serve the new
+        /// one. Without FILE, only let the configuration file or a source use the name
+        #[arg(long)]
+        reuse: bool,
         /// Check the destinations and show which backlog would move, but change nothing
         #[arg(long)]
         dry_run: bool,

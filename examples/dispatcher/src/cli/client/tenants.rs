@@ -10,8 +10,8 @@ use super::api::Api;
 use super::output::{DRY_RUN, Output, joined, optional, variant};
 use super::{names, read_object};
 use crate::admin::types::{
-    CheckStatus, DeleteTenant, DryRun, Filtered, Page, PendingDeliveries, Removed, Sources,
-    TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
+    CheckStatus, DeleteTenant, DryRun, Filtered, Page, PendingDeliveries, Removed, SetTenant,
+    Sources, TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::cli::args::operate::TenantCommand;
 use crate::cli::plural::counted;
@@ -25,8 +25,9 @@ pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
         TenantCommand::Set {
             tenant,
             file,
+            reuse,
             dry_run,
-        } => set(api, &tenant, &file, dry_run).await,
+        } => set(api, &tenant, file.as_deref(), SetTenant { reuse }, dry_run).await,
         TenantCommand::Pause { tenant, dry_run } => {
             pause_or_resume(api, &tenant, "pause", dry_run).await
         }
@@ -105,16 +106,30 @@ async fn list_sources(api: &Api, tenant: &str) -> Result<Output> {
     Ok(Output::list(&sources, header, rows))
 }
 
-async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Output> {
+async fn set(
+    api: &Api,
+    tenant: &str,
+    file: Option<&Path>,
+    options: SetTenant,
+    dry_run: bool,
+) -> Result<Output> {
+    let definition = file.map(read_object).transpose()?.unwrap_or_default();
+    let sets_sinks = !definition.is_empty();
+    let query = Filtered {
+        filter: options,
+        options: DryRun { dry_run },
+    };
     let change: TenantChange = api
         .request(Method::PUT, &["tenants", tenant, "sinks"])
-        .query(&DryRun { dry_run })?
-        .json(&TenantDefinition(read_object(file)?))?
+        .query(&query)?
+        .json(&TenantDefinition(definition))?
         .send()
         .await?;
 
     let result = match (change.dry_run, change.created) {
         (true, _) => DRY_RUN,
+        (false, true) if !sets_sinks => "its name can be used again",
+        (false, false) if !sets_sinks => "unchanged; its name can already be used",
         (false, true) => "created",
         (false, false) => "updated",
     };
@@ -162,7 +177,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
     {
         output.exit = Exit::CouldNotStart;
     }
-    let unchecked = (change.dry_run && change.sinks.is_none())
+    let unchecked = (change.dry_run && sets_sinks && change.sinks.is_none())
         .then_some("no sink was checked: to check those of the file, list their names");
     let warnings = change.warnings.iter().map(String::as_str).chain(unchecked);
     Ok(output.with_notes(warnings.map(|warning| format!("warning: {warning}"))))

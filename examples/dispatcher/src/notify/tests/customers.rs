@@ -10,7 +10,7 @@ use super::faulty::{FAULTS, Fault};
 use super::node::{Node, Site};
 use super::timing::notifications;
 use crate::model::{QuarantineEntry, QuarantineLimits, QuarantinedRequest, Rejection};
-use crate::reload::{Live, Removal};
+use crate::reload::{IfDeleted, Live, Removal};
 
 /// The notifier's interval, in seconds.
 pub(super) const STEP: u64 = 5;
@@ -63,7 +63,10 @@ impl Customers {
 
     pub(super) async fn add_at(&self, tenant: &str, sink: Value) {
         let spec = serde_json::from_value(json!({"sinks": [sink]})).unwrap();
-        self.live().put_tenant(tenant, spec).await.unwrap();
+        self.live()
+            .put_tenant(tenant, spec, IfDeleted::Reject)
+            .await
+            .unwrap();
     }
 
     /// Creates a tenant whose source `TENANT.billing` has accepted a hook.

@@ -18,9 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const HORIZON: &str = "SELECT (now_ms() - 250) << 20 AS horizon";
 const WRITERS: &str = "
     SELECT ARRAY(
-        SELECT virtualtransaction FROM pg_locks
+        SELECT DISTINCT virtualtransaction FROM pg_locks
         WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-            AND relation = $1::text::regclass AND mode = 'RowExclusiveLock') AS writers";
+            AND relation = ANY($1::text[]::regclass[]) AND mode = 'RowExclusiveLock') AS writers";
 
 impl Postgres {
     /// `None`: a transaction that writes hooks is taking long.
@@ -31,17 +31,28 @@ impl Postgres {
 
     /// Waits briefly for the transactions that are writing to a table. Returns whether all have ended.
     pub(super) async fn await_writers(&self, table: &str) -> Result<bool> {
-        let mut awaited = self.writers(table).await?;
-        let deadline = Instant::now() + TIMEOUT;
-        while !awaited.is_empty() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            let writers = self.writers(table).await?;
-            awaited.retain(|writer| writers.contains(writer));
-        }
-        Ok(awaited.is_empty())
+        let writers = self.writers(&[table]).await?;
+        Ok(self.outwait(writers, &[table], TIMEOUT).await?.is_empty())
     }
 
-    async fn writers(&self, table: &str) -> Result<Vec<String>> {
-        Ok(self.query(WRITERS, &[&table]).await?[0].try_get("writers")?)
+    /// Waits for these writers of the tables. Returns those that are still open after `timeout`.
+    pub(super) async fn outwait(
+        &self,
+        mut awaited: Vec<String>,
+        tables: &[&str],
+        timeout: Duration,
+    ) -> Result<Vec<String>> {
+        let deadline = Instant::now() + timeout;
+        while !awaited.is_empty() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            let writers = self.writers(tables).await?;
+            awaited.retain(|writer| writers.contains(writer));
+        }
+        Ok(awaited)
+    }
+
+    /// The virtual ids of the transactions that are writing to any of the tables.
+    pub(super) async fn writers(&self, tables: &[&str]) -> Result<Vec<String>> {
+        Ok(self.query(WRITERS, &[&tables]).await?[0].try_get("writers")?)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Postgres, Shared, queries};
+use super::{Postgres, Shared};
 use crate::jobs::{DRAIN_INBOX, Runner};
 use crate::model::Result;
 
@@ -17,8 +17,6 @@ use crate::model::Result;
 /// notification or a hook.
 const ACTIVE_PERIOD: Duration = Duration::from_millis(100);
 const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long the reuse of a name waits for the rows of its earlier tenant.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Postgres {
     /// Drains one batch. Returns whether there was one.
@@ -28,21 +26,6 @@ impl Postgres {
         rows.retain(|row| !matches!(row.try_get("hook"), Ok(None::<i64>)));
         self.wake(&rows)?;
         Ok(has_drained)
-    }
-
-    /// Waits briefly for the rows that these tenants have in the inbox now. Returns whether all have
-    /// left it.
-    pub(super) async fn await_drain(&self, tenants: &[&str]) -> Result<bool> {
-        let sql = &queries::LAST_ENQUEUED;
-        let (mut last, deadline) = (i64::MAX, Instant::now() + DRAIN_TIMEOUT);
-        loop {
-            match self.query(sql, &[&tenants, &last]).await?[0].try_get("last")? {
-                None => return Ok(true),
-                Some(_) if Instant::now() >= deadline => return Ok(false),
-                Some(position) => last = position,
-            }
-            sleep(ACTIVE_POLL_INTERVAL).await;
-        }
     }
 }
 

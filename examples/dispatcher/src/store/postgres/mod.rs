@@ -34,6 +34,7 @@ mod query;
 mod recovery;
 mod reports;
 mod retention;
+mod reuse;
 mod routing;
 mod rows;
 mod schema;
@@ -61,6 +62,7 @@ use self::intake::Intake;
 pub(super) use self::observe::observe;
 use self::poll::Progress;
 use self::query::Encoding;
+use self::reuse::UnfinishedWaits;
 use self::totals::Totals;
 use super::Settings;
 use super::backlog::BacklogSizes;
@@ -111,6 +113,7 @@ struct Shared {
     search: SearchState,
     maintaining: tokio::sync::Mutex<()>,
     early_deletions: RateLimitedLog,
+    unfinished_waits: UnfinishedWaits,
     /// They hold weak references, and are aborted when the last clone of the store is dropped.
     jobs: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -147,6 +150,7 @@ impl Postgres {
             search: SearchState::default(),
             maintaining: tokio::sync::Mutex::default(),
             early_deletions: RateLimitedLog::new(),
+            unfinished_waits: UnfinishedWaits::default(),
             jobs: tokio::sync::Mutex::default(),
         }));
 

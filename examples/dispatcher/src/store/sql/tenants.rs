@@ -2,9 +2,11 @@
 //!
 //! # Deleted tenants
 //!
-//! Deleting a tenant through the API ends its *life*. A new tenant with that name starts another
-//! life, whether the API or the configuration file defines it, and inherits no hooks, event ids,
-//! quota usage or pauses. A tenant's tokens see only its own life in hooks, dead letters, the
+//! Deleting a tenant through the API ends its *life*. Its name is then rejected until an operator
+//! reuses it (`reload/names.rs`). That starts another life, whether the API or the configuration file
+//! defines the new tenant, which inherits no hooks, event ids, quota usage or pauses.
+//!
+//! A tenant's tokens see only its own life in hooks, dead letters, the
 //! quarantine, replays, outages, rejections, charts and claim-check bodies. Tokens for all tenants
 //! see every life.
 //!

@@ -32,7 +32,7 @@ async fn changed_after_backup() -> Workplace {
     let api = Api(&service, support::client());
     let set = async |tenant: &str, sink: &str| {
         let body = json!({"sinks": [{"name": sink, "kind": "log"}]});
-        let path = format!("/v1/tenants/{tenant}/sinks");
+        let path = format!("/v1/tenants/{tenant}/sinks?reuse=true");
         assert_eq!(api.ask(Method::PUT, &path, body).await.0, 200);
     };
     for tenant in ["acme", "gone", "reused", "rewritten", "untouched"] {

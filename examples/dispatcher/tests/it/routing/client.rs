@@ -25,6 +25,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const UNKNOWN_ID: &str = "01900000-0000-7000-8000-000000000000";
 /// How long a rejected hook is repeated if the earlier hooks of its batch may have used up the quota.
 const QUOTA_DELAY: Duration = Duration::from_secs(5);
+const DRY_RUN: &str = "dry_run=true";
+const REUSE: &str = "reuse=true";
 
 pub(crate) struct Client {
     pub node: Node,
@@ -78,20 +80,60 @@ impl Client {
         self.start(&file.unwrap_or(&self.file).clone()).await
     }
 
-    /// Performs an operation. `model` only resolves keys to hooks.
+    /// Performs an operation. `model` only resolves keys to hooks, and names the deleted tenants that
+    /// the operation brings back. The service must reject those until they are reused.
     pub(crate) async fn perform(
         &mut self,
         operation: &Operation,
         model: &Model,
     ) -> Result<Response> {
+        let deleted = model.names_to_reuse(operation);
+        let mut response = self.attempt(operation, model).await?;
+        if deleted.is_empty() {
+            return Ok(response);
+        }
+
+        match operation {
+            Operation::Write(tenant, write @ Write::PutTenant(_)) => {
+                response.expect(&[409])?;
+                response.status = self.write(tenant, write, &[REUSE]).await?;
+            }
+            Operation::DryRun(tenant, write @ Write::PutTenant(_)) => {
+                response.expect(&[409])?;
+                response.status = self.write(tenant, write, &[REUSE, DRY_RUN]).await?;
+            }
+            Operation::DryRun(..) => {}
+            Operation::Write(..) | Operation::Reload(_) => {
+                let is_reload = matches!(operation, Operation::Reload(_));
+                response.expect(&[if is_reload { 400 } else { 409 }])?;
+                self.reuse_names(&deleted).await?;
+                response = self.attempt(operation, model).await?;
+            }
+            // The service has started without them.
+            _ => self.reuse_names(&deleted).await?,
+        }
+        Ok(response)
+    }
+
+    async fn reuse_names(&self, deleted: &[Tenant]) -> Result {
+        for tenant in deleted {
+            let path = format!("/v1/tenants/{tenant}/sinks?{REUSE}");
+            let (status, change) = self.admin(Method::PUT, &path, json!({})).await?;
+            if status != 200 || change["created"] != true {
+                let text = format!("the name {tenant} was not reused: {status} {change}");
+                return Err(Kind::Response.fault(text));
+            }
+        }
+        Ok(())
+    }
+
+    async fn attempt(&mut self, operation: &Operation, model: &Model) -> Result<Response> {
         let status = match operation {
             Operation::Post(batch) => return self.post(batch, false, model).await,
             Operation::Enqueue(batch) => return self.post(batch, true, model).await,
             Operation::Respond(..) | Operation::Age => 200,
-            Operation::Write(tenant, write) => self.write(tenant, write, None).await?,
-            Operation::DryRun(tenant, write) => {
-                self.write(tenant, write, Some("dry_run=true")).await?
-            }
+            Operation::Write(tenant, write) => self.write(tenant, write, &[]).await?,
+            Operation::DryRun(tenant, write) => self.write(tenant, write, &[DRY_RUN]).await?,
             Operation::Reload(file) => self.reload(file).await?,
             Operation::Restart(file) => {
                 self.node.stop().await?;
@@ -197,7 +239,7 @@ impl Client {
         Ok(row.get(0))
     }
 
-    async fn write(&mut self, tenant: Tenant, write: &Write, option: Option<&str>) -> Result<u16> {
+    async fn write(&mut self, tenant: Tenant, write: &Write, options: &[&str]) -> Result<u16> {
         let source = format!("/sources/{API_SOURCE}");
         let (method, path, body) = match write {
             Write::PutTenant(entries) => {
@@ -222,10 +264,12 @@ impl Client {
             Write::DeleteTenant(Removal::Erase) => Some("erase=true"),
             _ => None,
         };
-        let query: Vec<_> = removal.into_iter().chain(option).collect();
+        let query: Vec<_> = removal.into_iter().chain(options.iter().copied()).collect();
         let path = format!("/v1/tenants/{tenant}{path}?{}", query.join("&"));
         let (status, _) = self.admin(method, &path, body).await?;
-        if let (Write::PutTenant(Some(entries)), 200, None) = (write, status, option) {
+        if let (Write::PutTenant(Some(entries)), 200) = (write, status)
+            && !options.contains(&DRY_RUN)
+        {
             self.learn_derived_name(tenant, entries).await?;
         }
         Ok(status)

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::timeout;
 
-use super::fixture::{ACME, Host, with};
+use super::fixture::{ACME, Host, REUSE_ACME, with};
 use crate::support::has;
 use crate::support::service::signed;
 use crate::support::stores::on_both_stores;
@@ -28,7 +28,7 @@ async fn the_dead_letters_of_a_deleted_tenant_say_how_to_recover_them() {
     }
     host.operate("tenants delete acme --dead-letter").await;
     host.wait_for("/v1/dlq", "total", json!(2)).await;
-    host.put_sinks(ACME, sinks).await;
+    host.put_sinks(REUSE_ACME, sinks).await;
     host.send("acme/shop", "later").await;
 
     // At its old destination, the replay requeues the dead letter itself. Elsewhere, that remains.

@@ -12,6 +12,7 @@ use crate::support::{
 use crate::wait::{eventually, until};
 
 pub(crate) const ACME: &str = "/v1/tenants/acme/sinks";
+pub(crate) const REUSE_ACME: &str = "/v1/tenants/acme/sinks?reuse=true";
 const FILE: &str = "dispatcher.toml";
 
 pub(crate) struct Host {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::fixture::{ACME, Host, with};
+use super::fixture::{ACME, Host, REUSE_ACME, with};
 use crate::support::postgres;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::wait::until;
@@ -35,7 +35,8 @@ async fn the_backlog_of_a_deleted_tenant_is_dead_lettered_before_the_response() 
     host.delete("/v1/tenants/acme", 404).await;
 
     // A new tenant of the same name inherits neither the backlog nor a pause.
-    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+    host.put_sinks(REUSE_ACME, json!([host.sink("out", "new")]))
+        .await;
     host.send("acme/shop", "fresh").await;
     host.expect("new", &["fresh"]).await;
     host.expect("main", &[]).await;
@@ -76,6 +77,7 @@ async fn a_new_tenant_does_not_inherit_a_pause() {
         host.post("/v1/sinks/acme.own.out/pause").await;
         host.post("/v1/tenants/acme/pause").await;
         host.delete(&format!("/v1/tenants/acme?{query}"), 200).await;
+        host.operate("tenants set acme --reuse").await;
         host.create_source(source.clone()).await;
         host.send("acme/own", query).await;
         host.expect("new", &queries[..=index]).await;
@@ -173,21 +175,6 @@ fn files_with(directory: &Path, text: &str) -> Vec<PathBuf> {
     found
 }
 
-async fn a_new_tenant_does_not_inherit_hooks_that_arrived_after_the_deletion() {
-    let mut host = Host::start("").await;
-    host.edit_file("[sources.shop]", "[sources.shop]\ntrust_url_tenant = true");
-    host.reload("configuration reloaded").await;
-    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
-    host.delete("/v1/tenants/acme", 200).await;
-    host.post("/v1/sinks/main/pause").await;
-    host.send("acme/shop", "for the deleted tenant").await;
-
-    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
-    host.wait_for("/v1/dlq", "total", json!(1)).await;
-    host.send("acme/shop", "for the new tenant").await;
-    host.expect("new", &["for the new tenant"]).await;
-}
-
 async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_deletion() {
     let host = Host::start("").await;
     let enqueue = |body: &str| format!("SELECT dispatch.enqueue('shop', 'acme', '{body}')");
@@ -199,7 +186,8 @@ async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_
     application.batch_execute("COMMIT").await.unwrap();
     host.wait_for("/v1/dlq", "total", json!(1)).await;
 
-    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+    host.put_sinks(REUSE_ACME, json!([host.sink("out", "new")]))
+        .await;
     let later = enqueue("for the new tenant");
     application.batch_execute(&later).await.unwrap();
     host.expect("new", &["for the new tenant"]).await;
@@ -260,7 +248,6 @@ on_both_stores!(
     a_deletion_recalls_the_deliveries_that_were_claimed_ahead,
     a_new_tenant_does_not_inherit_a_pause,
     an_erased_tenant_leaves_no_trace_in_the_api_or_on_disk,
-    a_new_tenant_does_not_inherit_hooks_that_arrived_after_the_deletion,
 );
 
 on_postgres!(a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_deletion,);

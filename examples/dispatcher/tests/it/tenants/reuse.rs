@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::fixture::{ACME, Host, with};
+use super::fixture::{ACME, Host, REUSE_ACME, with};
 use crate::machine::free_port;
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
@@ -113,7 +113,7 @@ async fn the_token_of_a_new_tenant_sees_nothing_of_its_predecessor() {
         200,
         "its consumers drain their queue"
     );
-    host.put_sinks(ACME, json!([by_claim, host.sink("dead", "other")]))
+    host.put_sinks(REUSE_ACME, json!([by_claim, host.sink("dead", "other")]))
         .await;
     assert_eq!(traces(&mut host).await, [""; 0]);
     assert_eq!(redeem(&host, 0).await, 404);
@@ -123,25 +123,30 @@ async fn the_token_of_a_new_tenant_sees_nothing_of_its_predecessor() {
     assert_eq!(traces(&mut host).await, ["hooks", "last hook"]);
 }
 
-/// A service at which two hooks have arrived for `acme` since it was erased.
-async fn with_hooks_after_an_erasure() -> Host {
+/// A service at which an earlier release has accepted two hooks for `acme` since its deletion.
+async fn with_hooks_after_a_deletion() -> Host {
     let mut host = Host::start("").await;
     host.edit_file("[sources.shop]", "[sources.shop]\ntrust_url_tenant = true");
     host.reload("configuration reloaded").await;
-    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
-    host.delete("/v1/tenants/acme?erase=true", 200).await;
     host.post("/v1/sinks/main/pause").await;
     for _ in 0..2 {
         host.send("acme/shop", "for the deleted tenant").await;
     }
+    host.stop().await;
+    host.execute(
+        "INSERT INTO ended_tenants(tenant, last_hook, at, epoch)
+         SELECT 'acme', 0, 0, max(epoch) FROM route_log",
+    )
+    .await;
+    host.resume().await;
     host
 }
 
 async fn a_write_reports_the_hooks_that_stay_with_the_deleted_tenant() {
-    let host = with_hooks_after_an_erasure().await;
-    for query in ["?dry_run=true", ""] {
+    let host = with_hooks_after_a_deletion().await;
+    for query in ["&dry_run=true", ""] {
         let sinks = json!([host.sink("out", "new")]);
-        let change = host.put_sinks(&format!("{ACME}{query}"), sinks).await;
+        let change = host.put_sinks(&format!("{REUSE_ACME}{query}"), sinks).await;
         let moves = change["moves"].as_array().unwrap().iter();
         let moves =
             Value::from_iter(moves.map(|it| json!([it["from"], it["outcome"], it["pending"]])));
@@ -157,13 +162,14 @@ async fn a_write_reports_the_hooks_that_stay_with_the_deleted_tenant() {
 }
 
 async fn a_tenant_of_the_file_inherits_no_hooks_either() {
-    let mut host = with_hooks_after_an_erasure().await;
+    let mut host = with_hooks_after_a_deletion().await;
     let sink = crate::support::sqs_sink(&host.sqs.queue_url("new"));
     host.edit_file(
         "[store]",
         &format!("[sinks.own]\n{sink}[tenants.acme]\nsinks = ['own']\n[store]"),
     );
-    host.reload("configuration reloaded").await;
+    host.restart().await;
+    host.operate("tenants set acme --reuse").await;
     host.wait_for("/v1/dlq", "total", json!(2)).await;
     host.send("acme/shop", "for the new tenant").await;
     host.expect("new", &["for the new tenant"]).await;
@@ -181,9 +187,11 @@ async fn an_interrupted_erasure_is_completed_without_the_successors_data() {
     host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
         .await;
     host.stop().await;
-    // As after a crash that followed the first transaction of an erasure.
+    // As after a crash that followed the first transaction of an erasure, and a reuse by an earlier
+    // release.
     host.execute(
-        "UPDATE ended_tenants SET erased_hook = last_hook, erased_at = at, erasure_stage = 1",
+        "UPDATE ended_tenants SET erased_hook = last_hook, erased_at = at, erasure_stage = 1,
+             reused_epoch = epoch",
     )
     .await;
 
@@ -244,6 +252,7 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
     host.send("acme/own", "of the predecessor").await;
     for path in ["acme/sources/own", "acme"] {
         let finish = begin_deletion(&host, &format!("{path}?deliveries=dead_letter")).await;
+        host.operate("tenants set acme --reuse").await;
         host.create_source(source.clone()).await;
         host.send("acme/own", "of the successor").await;
         finish().await;
@@ -251,6 +260,7 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
     }
 
     let finish = begin_deletion(&host, "acme?deliveries=dead_letter").await;
+    host.operate("tenants set acme --reuse").await;
     host.edit_file("[store]", "[tenants.acme]\n[store]");
     host.reload("configuration reloaded").await;
     host.post("/v1/tenants/acme/pause").await;
@@ -277,7 +287,7 @@ async fn another_node_shows_the_new_tenant_nothing_of_its_predecessor() {
         host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
             .await;
 
-        host.put_sinks(ACME, by_claim.clone()).await;
+        host.put_sinks(REUSE_ACME, by_claim.clone()).await;
 
         assert_eq!(claim.send().await.unwrap().status(), 404);
     }
@@ -286,8 +296,6 @@ async fn another_node_shows_the_new_tenant_nothing_of_its_predecessor() {
 async fn another_node_lists_no_hook_that_arrived_while_the_name_was_vacant() {
     let mut host = Host::start(TOKENS).await;
     host.client = client_of("operator");
-    host.edit_file("[sources.shop]", "[sources.shop]\ntrust_url_tenant = true");
-    host.reload("configuration reloaded").await;
     let other = Service::start(&host.workplace, &[]).await;
     host.put_sinks(ACME, Value::Null).await;
 
@@ -295,42 +303,16 @@ async fn another_node_lists_no_hook_that_arrived_while_the_name_was_vacant() {
         let hooks = client_of("tenant").get(format!("{}/v1/hooks", other.admin));
         host.delete("/v1/tenants/acme?deliveries=dead_letter", 200)
             .await;
-        host.send("acme/shop", "for the deleted tenant").await;
+        host.execute("SELECT enqueue('shop', 'acme', 'for the deleted tenant')")
+            .await;
 
-        host.put_sinks(ACME, Value::Null).await;
+        host.put_sinks(REUSE_ACME, Value::Null).await;
 
         has(
             &hooks.send().await.unwrap().text().await.unwrap(),
             r#""entries":[]"#,
         );
     }
-}
-
-async fn a_token_with_the_name_is_named_at_the_deletion_and_at_the_reuse() {
-    let mut host = Host::start(TOKENS).await;
-    host.client = client_of("operator");
-    let names_token = |response: Value| response["warnings"].to_string().contains("`tenant:");
-
-    for (tenant, has_token) in [("acme", true), ("globex", false)] {
-        let path = format!("/v1/tenants/{tenant}");
-        let put = async |query| {
-            host.put_sinks(&format!("{path}/sinks{query}"), Value::Null)
-                .await
-        };
-        assert!(!names_token(put("").await), "its first tenant");
-
-        for query in ["?dry_run=true", ""] {
-            let removed = host.delete(&format!("{path}{query}"), 200).await;
-            assert_eq!(names_token(removed), has_token, "{tenant}{query}");
-        }
-        for query in ["?dry_run=true", ""] {
-            assert_eq!(names_token(put(query).await), has_token, "{tenant}{query}");
-        }
-    }
-
-    host.delete("/v1/tenants/acme", 200).await;
-    host.edit_file("[store]", "[tenants.acme]\n[store]");
-    host.reload("a token has the scope `tenant:acme`").await;
 }
 
 /// A service whose tenant `acme` was deleted with one dead letter. Returns the id of its hook.
@@ -367,10 +349,11 @@ async fn the_reuse_of_a_name_ends_the_replays_of_its_predecessor() {
         host.wait_for("/v1/sinks/down", "waiting", json!(1)).await;
 
         if is_in_file {
+            host.operate("tenants set acme --reuse").await;
             host.edit_file("[store]", "[tenants.acme]\n[store]");
             host.reload("configuration reloaded").await;
         } else {
-            let change = host.put_sinks(ACME, Value::Null).await;
+            let change = host.put_sinks(REUSE_ACME, Value::Null).await;
             has(&change["warnings"].to_string(), "a backlog of 1 at `down`");
         }
 
@@ -386,7 +369,8 @@ async fn the_operator_is_not_advised_to_replay_to_the_new_tenant() {
     let (host, _) = with_a_dead_letter_of_a_deleted_tenant().await;
     until_text(&host, "/v1/status", |it| it.contains("replay --to SINK")).await;
 
-    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+    host.put_sinks(REUSE_ACME, json!([host.sink("out", "new")]))
+        .await;
 
     let sink = host.get("/v1/sinks/acme:out").await;
     assert_eq!(
@@ -424,7 +408,7 @@ async fn a_request_that_spans_the_reuse_is_reported_as_the_deleted_tenants() {
         has(&response, "100 Continue");
 
         host.delete("/v1/tenants/acme", 200).await;
-        host.put_sinks(ACME, Value::Null).await;
+        host.put_sinks(REUSE_ACME, Value::Null).await;
         upload.write_all(b"{}").await.unwrap();
 
         upload.read_to_string(&mut response).await.unwrap();
@@ -447,7 +431,6 @@ on_both_stores!(
     a_write_reports_the_hooks_that_stay_with_the_deleted_tenant,
     a_tenant_of_the_file_inherits_no_hooks_either,
     an_interrupted_erasure_is_completed_without_the_successors_data,
-    a_token_with_the_name_is_named_at_the_deletion_and_at_the_reuse,
     the_reuse_of_a_name_ends_the_replays_of_its_predecessor,
     a_request_that_spans_the_reuse_is_reported_as_the_deleted_tenants,
     the_operator_is_not_advised_to_replay_to_the_new_tenant,

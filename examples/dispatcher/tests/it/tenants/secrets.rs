@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::fixture::{ACME, Host};
+use super::fixture::{Host, REUSE_ACME};
 use crate::support::service::Service;
 use crate::support::stores::{on_both_stores, on_postgres};
 use crate::wait::eventually;
@@ -64,7 +64,8 @@ async fn a_name_can_be_reused_and_posted_to_on_another_node_at_once() {
     let host = Host::start("").await;
     let other = Service::start(&host.workplace, &[]).await;
     for (queue, earlier) in [("old", "main"), ("new", "old"), ("other", "new")] {
-        host.put_sinks(ACME, json!([host.sink("out", queue)])).await;
+        host.put_sinks(REUSE_ACME, json!([host.sink("out", queue)]))
+            .await;
         let [secret, earlier] = [queue, earlier].map(|it| format!("the-secret-for-{it}"));
         host.create_source(source(&*secret, &[])).await;
 

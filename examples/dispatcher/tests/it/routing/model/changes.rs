@@ -7,7 +7,7 @@ use super::route::{Route, Sink, Successors};
 use super::{Model, Pauses, Response, SHARED, Skip};
 use crate::routing::fault::{Kind, Result};
 use crate::routing::operation::{
-    API_SOURCE, FILE_SOURCES, File, Name, Removal, Scope, TENANTS, Tenant, Write,
+    API_SOURCE, FILE_SOURCES, File, Name, Operation, Removal, Scope, TENANTS, Tenant, Write,
 };
 
 impl Model {
@@ -48,10 +48,43 @@ impl Model {
         self.change(config, &response.pauses, choices)
     }
 
+    /// The deleted names that the operation would use, and that the driver must therefore reuse.
+    pub(crate) fn names_to_reuse(&self, operation: &Operation) -> Vec<Tenant> {
+        let model = self.origin_of(operation);
+        let is_used = |name: &Tenant| match operation {
+            Operation::Write(tenant, write @ (Write::PutTenant(_) | Write::CreateSource(_)))
+            | Operation::DryRun(tenant, write @ (Write::PutTenant(_) | Write::CreateSource(_))) => {
+                tenant == name && !model.rejects_name(tenant, write)
+            }
+            Operation::Reload(file)
+            | Operation::Restart(file)
+            | Operation::Crash(file)
+            | Operation::Restore(file) => {
+                let (_, verdict) = model.config.with_file(file);
+                file.tenants.contains_key(name) && matches!(verdict, Verdict::Valid)
+            }
+            _ => false,
+        };
+        model.vacant.iter().copied().filter(is_used).collect()
+    }
+
+    /// The driver reuses no name for a source that would be rejected afterwards.
+    fn rejects_name(&self, tenant: Tenant, write: &Write) -> bool {
+        self.vacant.contains(tenant)
+            && match write {
+                Write::CreateSource(entries) => self.config.rejects_source(tenant, entries),
+                Write::ReplaceSource(_) => true,
+                _ => false,
+            }
+    }
+
     /// The statuses that a write may get.
     pub(super) fn statuses(&self, tenant: Tenant, write: &Write) -> Vec<u16> {
         let config = &self.config;
         let has_source = config.sources.contains_key(tenant);
+        if self.rejects_name(tenant, write) {
+            return vec![409];
+        }
         let mut backlog = self.pending().filter(|(.., hook, _)| hook.tenant == tenant);
         let rejections = match write {
             Write::PutTenant(entries) => {
@@ -131,6 +164,10 @@ impl Model {
         match verdict {
             Verdict::Invalid | Verdict::Doubtful if is_start => Some(Skip::BreaksTenant),
             Verdict::Invalid => None,
+            // The driver would reuse the name for a reload that may fail.
+            Verdict::Doubtful if self.vacant.iter().any(|it| config.has_tenant(it)) => {
+                Some(Skip::BreaksTenant)
+            }
             _ if config
                 .cleared
                 .iter()
