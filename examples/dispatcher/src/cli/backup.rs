@@ -9,7 +9,7 @@ use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, t
 use crate::cli::args::StoreArgs;
 use crate::cli::client::output::time;
 use crate::cli::plural::counted;
-use crate::config::{DEFAULT_STORE, store_keys, store_url, reject_second_store};
+use crate::config::{DEFAULT_STORE, reject_second_store, store_keys, store_url};
 use crate::model::ConfigKey;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
 use crate::store::{Location, SecretsKeys};

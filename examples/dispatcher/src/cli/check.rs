@@ -8,7 +8,9 @@ use dispatch_api::routes::{NamedSink, SinkGuard, TenantRoutes};
 use futures_util::future::join_all;
 use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, verdict, warn};
 
-use crate::config::{Config, ConfigFile, Definitions, SinkFactory, default_store, reject_second_store};
+use crate::config::{
+    Config, ConfigFile, Definitions, SinkFactory, default_store, reject_second_store,
+};
 use crate::reload::{CheckStatus, SinkCheck, check_labelled, check_sinks};
 use crate::status::text::names;
 use crate::{notify, store};

@@ -93,6 +93,8 @@ pub(crate) struct FileTenant {
     /// Whether it has a `[tenants.NAME]` table, which admits it to shared sources.
     pub(crate) is_declared: bool,
     pub(crate) sinks: Option<Vec<String>>,
+    /// Empty unless it is declared.
+    pub(crate) route: RouteTable,
 }
 
 /// The sources and tenants of the file.
@@ -200,8 +202,7 @@ impl FileRoutes {
         let tenant = self.tenants.entry(id.to_owned()).or_default();
         tenant.is_declared = true;
 
-        let table = std::mem::take(&mut self.table);
-        self.table = match &raw.sinks {
+        let route = match &raw.sinks {
             Some(entries) => {
                 let own = under(&path, problems, |problems| {
                     let own = resolve_sinks(entries, sinks, self.has_event_type, problems);
@@ -212,10 +213,12 @@ impl FileRoutes {
                 for sink in &own {
                     self.record_use(sink.name(), Some(id));
                 }
-                table.with_tenant(id, own)
+                RouteTable::new().with_tenant(id, own)
             }
-            None => table.with_shared_tenant(id),
+            None => RouteTable::new().with_shared_tenant(id),
         };
+        self.table = std::mem::take(&mut self.table).merge(route.clone());
+        self.tenants.entry(id.to_owned()).or_default().route = route;
     }
 
     /// A timestamped signature that one of the file's sources forwards to this tenant's sinks.

@@ -109,12 +109,6 @@ impl Access {
         self
     }
 
-    /// Whether a token has the scope `tenant:NAME` with this name.
-    pub(crate) fn names_tenant(&self, tenant: &str) -> bool {
-        let mut limits = self.grants.values().filter_map(|grant| grant.tenants());
-        limits.any(|tenants| tenants.contains(tenant))
-    }
-
     pub(crate) fn grant(&self, digest: &[u8; 32]) -> Arc<Grant> {
         self.grants
             .get(digest)

@@ -35,7 +35,10 @@ const PARTS: [(&str, &str); 12] = [
         "tenant_pauses",
         "'paused_tenant', tenant, NULL, NULL, 0 FROM {}",
     ),
-    ("ended_tenants", "'ending', tenant, CAST(epoch AS text), NULL, at FROM {}"),
+    (
+        "ended_tenants",
+        "'ending', tenant, CAST(epoch AS text), NULL, at FROM {}",
+    ),
     ("inputs", "'input', input, NULL, NULL, 0 FROM {}"),
     (
         "route_log",
@@ -218,7 +221,7 @@ impl Observer {
         let name_of = |id| names.remove(&id).unwrap_or(id);
         observed.paused_sinks = paused.into_iter().map(name_of).collect();
         observed.is_served = observed.has_served_routes
- || self.settings.location.is_shared()
+            || self.settings.location.is_shared()
             || !observed.definitions.is_empty()
             || !observed.paused_sinks.is_empty()
             || !observed.paused_tenants.is_empty();

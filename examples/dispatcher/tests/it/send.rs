@@ -1,5 +1,6 @@
 //! `send`, as a user runs it, against the in-process server.
 
+mod progress;
 mod service;
 mod shared_ids;
 

@@ -166,7 +166,9 @@ async fn route_again(
 fn unroutable(cause: Unroutable) -> ApiError {
     match cause {
         Unroutable::TenantDeleted => ApiError::conflict("tenant_deleted").with_message(
-            "the hook's tenant was deleted; start a replay with `to` and its `id` if it is still needed",
+            "the hook's tenant was deleted, and another customer may have its name now; if the hook is \
+             still needed, add a sink that only the deleted tenant's customer can read, and start a \
+             replay with that sink as `to` and the hook's `id`",
         ),
         Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found")
             .with_message("the hook's tenant was removed with its own sinks; configure it again"),

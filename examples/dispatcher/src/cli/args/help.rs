@@ -70,6 +70,7 @@ dispatcher tenants set acme sinks.json --dry-run
 dispatcher tenants pause acme
 dispatcher tenants resume acme
 dispatcher tenants delete acme --dead-letter
+dispatcher tenants set acme sinks.json --reuse
 dispatcher pause main
 dispatcher resume main
 dispatcher backup backup.db

@@ -62,7 +62,10 @@ impl Service {
         found.holds_deliveries = tenants.holds_deliveries();
 
         let (record, store) = match progress {
-            Some(path) => (Record::Progress, record::open_progress(path, &config).await?),
+            Some(path) => (
+                Record::Progress,
+                record::open_progress(path, &config).await?,
+            ),
             None => record::open_configured(&config, &found)?,
         };
         if record == Record::Progress {

@@ -545,9 +545,7 @@ impl Node {
         let routed = routes.route(&envelope, &[]).ok_or(StoreError::Outdated)?;
         let mut new = NewHook::new(routed.annotate(envelope), routed.sinks);
         new.arrival = Some(arrival);
-        *new.selection = Some(Selection {
-            routes,
-        });
+        *new.selection = Some(Selection { routes });
         let insert = |placed: NewHook| {
             let request = Request {
                 node: self.db.node,

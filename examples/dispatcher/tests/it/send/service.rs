@@ -33,7 +33,7 @@ async fn request(service: &Service, method: Method, path: &str, body: Value) {
 }
 
 async fn set_sinks(service: &Service, tenant: &str, sinks: Value) {
-    let path = format!("tenants/{tenant}/sinks");
+    let path = format!("tenants/{tenant}/sinks?reuse=true");
     request(service, Method::PUT, &path, json!({"sinks": sinks})).await;
 }
 
@@ -74,7 +74,7 @@ async fn follows_the_tenants(workplace: Workplace) {
         let ran = workplace.send(&input, &["--dead-letters", "dead"]).await;
         assert_eq!(ran.status, 3, "{}", ran.stderr);
         let expected = [
-            "Acme main",
+            "Acme UnknownTenant",
             "acme acme:out",
             "default default:out",
             "gone TenantRemoved",
@@ -83,21 +83,26 @@ async fn follows_the_tenants(workplace: Workplace) {
         ];
         assert_eq!(outcomes(&ran), expected, "{}", ran.stderr);
         has(&ran.stderr, "is paused: resume it");
-        has(&ran.stderr, "store has a tenant `Acme`");
-        assert_eq!(ran.stderr.matches("store has a tenant").count(), 1);
+        has(&ran.stderr, "there is no tenant `Acme`");
     }
 
     let service = Service::start(&workplace, &[]).await;
     post(&service, "tenants/paused/resume").await;
     post(&service, "sinks/held:out/resume").await;
     set_sinks(&service, "gone", Value::Null).await;
+    set_sinks(&service, "Acme", Value::Null).await;
     let dead = workplace.read("dead");
     let ran = workplace
-        .send(&String::from_iter(dead.split_inclusive('\n').take(3)), &[])
+        .send(&String::from_iter(dead.split_inclusive('\n').take(4)), &[])
         .await;
     assert_eq!(
         outcomes(&ran),
-        ["gone TenantRemoved", "held held:out", "paused main"]
+        [
+            "Acme main",
+            "gone TenantRemoved",
+            "held held:out",
+            "paused main"
+        ]
     );
 }
 
@@ -189,18 +194,23 @@ async fn a_run_warns_when_the_service_loads_other_routes() {
 }
 
 #[tokio::test]
-async fn a_run_with_its_own_store_warns_of_the_tenants_of_the_default_store() {
+async fn a_run_with_its_own_store_is_rejected_beside_a_default_store_with_tenants() {
     let workplace = Workplace::new(CONFIG);
     let service = Service::start(&workplace, &[]).await;
     let own = format!("store.url = 'sqlite:backfill.db'\n{CONFIG}");
     workplace.write("dispatcher.toml", &own);
-    let warning = "does not follow the tenants and pauses of";
     let ran = workplace.send(&hooks("default", 1), &[]).await;
-    assert!(!ran.stderr.contains(warning), "{}", ran.stderr);
+    assert_eq!(outcomes(&ran), ["default main"], "{}", ran.stderr);
 
     set_sinks(&service, "default", own_sink()).await;
-    let ran = workplace.send(&hooks("default", 1), &[]).await;
-    has(&ran.stderr, warning);
+    let ran = workplace.send("", &[]).await;
+    assert_eq!(ran.status, 1);
+    has(&ran.stderr, "`--progress FILE`");
+
+    workplace.write("dispatcher.toml", CONFIG);
+    let progress = ["--progress", "backfill.db"];
+    let ran = workplace.send(&hooks("default", 1), &progress).await;
+    assert_eq!(outcomes(&ran), ["default default:out"], "{}", ran.stderr);
 }
 
 #[tokio::test]

@@ -222,6 +222,7 @@ retry = {{ base_ms = 1, max_ms = 20, max_attempts = 4 }}
 {}
 [sources.github]
 verify.type = "none"
+trust_url_tenant = true
 sinks = ["main"]
 "#,
         sqs_sink(queue_url)

@@ -16,7 +16,7 @@ use crate::support::{Workplace, server_with, sqs_sink, stored_bodies};
 use crate::wait::{HANG_TIMEOUT, until};
 
 /// Accepts a hook of each of these tenants, and runs until the store has these counts.
-async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
+pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
     let services = HostServices::new().with_environment(|_| None);
     let config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
     let store = Store::open(&config.store.unwrap(), &config.services)

@@ -119,21 +119,25 @@ async fn a_second_store_in_another_folder_gets_a_warning() {
     let config = "http = { ip = '127.0.0.1', port = 0 }\nadmin.port = 0\nsinks = {}\nsources = {}";
     let workplace = Workplace::new(config);
     let _first = Service::start(&workplace, &[]).await;
-    // The first store is locked, and the second one cannot be opened, so both runs end.
-    std::fs::create_dir_all(workplace.path("other/dispatcher.db")).unwrap();
-    let file = workplace.path("dispatcher.toml");
-    for (folder, is_warned) in [("", false), ("other", true)] {
-        let mut serve = workplace.command(&["serve", "--config", file.to_str().unwrap()]);
-        let ran = Ran::from(
-            serve
-                .current_dir(workplace.path(folder))
-                .output()
-                .await
-                .unwrap(),
-        );
-        let warning = "store.url: a relative path starts at the working directory";
-        assert_eq!(ran.stderr.contains(warning), is_warned, "{}", ran.stderr);
+    let (file, other) = (workplace.path("dispatcher.toml"), workplace.path("other"));
+    std::fs::create_dir(&other).unwrap();
+    for (line, folder, is_rejected) in [
+        ("serve", &other, true),
+        ("send", &other, true),
+        ("check", &other, true),
+        ("backup copy.db", &other, true),
+        ("send", &workplace.path(""), false),
+        ("check", &workplace.path(""), false),
+    ] {
+        let words = line.split(' ').chain(["--config", file.to_str().unwrap()]);
+        let mut command = workplace.command(&Vec::from_iter(words));
+        let ran = Ran::from(command.current_dir(folder).output().await.unwrap());
+
+        let error = "store.url: a relative path starts at the working directory";
+        assert_eq!(ran.stderr.contains(error), is_rejected, "{}", ran.stderr);
+        assert_eq!(ran.status != 0, is_rejected, "{line}: {}", ran.stderr);
     }
+    assert!(!other.join("dispatcher.db").exists());
 }
 
 on_both_stores!(
