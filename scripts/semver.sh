@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Checks the public Rust API of every library against the baseline release with cargo-semver-checks.
+# It accepts only the breaks in breaks.toml.
 # The variable BASELINE selects the release; the default is the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,11 +25,13 @@ CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$target/semver cargo "${document[
 baseline_cargo "${document[@]}"
 python3 scripts/api/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
 
-status=0
+report=$target/semver/report.txt
 for crate in $(libraries baseline_cargo); do
     echo "$crate"
-    "$tools/bin/cargo-semver-checks" semver-checks --release-type minor \
+    "$tools/bin/cargo-semver-checks" semver-checks --release-type minor --color never \
         --baseline-rustdoc "$target/baseline/doc/$crate.json" \
-        --current-rustdoc "$target/semver/doc/$crate.json" || status=1
+        --current-rustdoc "$target/semver/doc/$crate.json" >"$report.crate" ||
+        grep -q '^--- failure ' "$report.crate" || fail "cargo-semver-checks failed on $crate"
+    tee -a "$report" <"$report.crate"
 done
-exit "$status"
+scripts/breaks.py api <"$report"

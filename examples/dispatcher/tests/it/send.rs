@@ -24,7 +24,7 @@ async fn every_hook_reaches_the_sinks_of_its_tenant_and_no_other() {
     let server = server_with(&["main", "acme", "globex.fifo"]).await;
     let workplace = Workplace::new(&format!(
         "[sinks.main]\n{}\n[sinks.acme]\n{}\n[sinks.globex]\n{}\n\
-         [sources.github]\nsinks = [\"main\"]\n\
+         [sources.github]\nsinks = [\"main\"]\n[tenants.initech]\n\
          [tenants.acme]\nsinks = [\"acme\"]\n[tenants.globex]\nsinks = [\"globex\", \"main\"]\n",
         sqs_sink(&server.queue_url("main")),
         sqs_sink(&server.queue_url("acme")),
@@ -58,6 +58,7 @@ async fn filters_use_the_event_type_of_a_provider_whose_secret_is_not_set() {
 [sources.stripe]
 provider = "stripe"
 secret = "${{NO_SUCH_VARIABLE}}"
+on_unreadable = "deliver"
 sinks = [{{ name = "main", filter.event_type.prefix = "invoice." }}]
 [sinks.main]
 {}"#,
@@ -194,7 +195,7 @@ async fn a_missing_queue_dead_letters_every_hook_and_says_what_to_do_and_a_later
 async fn a_dead_letter_goes_again_to_the_sink_that_refused_it_and_to_no_other() {
     let server = server_with(&["good"]).await;
     let workplace = Workplace::new(&format!(
-        "[sinks.good]\n{}\n[sinks.bad]\n{}\n[sources.github]\nsinks = [\"good\", \"bad\"]\n",
+        "[sinks.good]\n{}\n[sinks.bad]\n{}\n[tenants.acme]\n[sources.github]\nsinks = [\"good\", \"bad\"]\n",
         sqs_sink(&server.queue_url("good")),
         sqs_sink(&server.queue_url("bad")),
     ));
@@ -227,7 +228,7 @@ async fn only_a_true_duplicate_is_dropped() {
     ] {
         let server = server_with(&["a", "b"]).await;
         let workplace = Workplace::new(&format!(
-            "[sinks.a]\n{}[sinks.b]\n{}[sources.github]\nsinks = [\"a\", \"b\"]\n",
+            "[sinks.a]\n{}[sinks.b]\n{}[tenants.acme]\n[sources.github]\nsinks = [\"a\", \"b\"]\n",
             sqs_sink(&server.queue_url("a")),
             sqs_sink(&server.queue_url("b")),
         ));
@@ -508,7 +509,7 @@ async fn ctrl_c_finishes_what_is_in_flight_and_dead_letters_what_waits_for_a_ret
     let server = server_with(&["hooks"]).await;
     let config = format!(
         "[dispatch]\nretry = {{ base_ms = 200000, max_ms = 300000 }}\n[sinks.good]\n{}\n\
-         [sinks.down]\n{}[sources.github]\nsinks = [\"good\", \"down\"]\n",
+         [sinks.down]\n{}[tenants.acme]\n[sources.github]\nsinks = [\"good\", \"down\"]\n",
         sqs_sink(&server.queue_url("hooks")),
         sqs_sink(&unreachable_queue()),
     );

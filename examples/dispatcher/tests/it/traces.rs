@@ -110,7 +110,7 @@ async fn spans_are_exported_as_protobuf_by_default_and_for_an_unsupported_protoc
     let workplace = Workplace::new(
         "sources.github = { verify.type = 'none', sinks = ['main'] }\nsinks.main.kind = 'log'",
     );
-    workplace.write("hooks.ndjson", &hooks("acme", 1));
+    workplace.write("hooks.ndjson", &hooks("default", 1));
     let mut send = workplace.command(&["send", "--config", "dispatcher.toml"]);
     send.args(["--input", "hooks.ndjson"])
         .env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{address}"));

@@ -169,6 +169,7 @@ async fn resume(store: &Sqlite, tenants: &mut Tenants) -> Result<(), StoreError>
         return Ok(());
     };
 
+    let store: &dyn Backend = store;
     for tenant in tenants.delete_since(began_at) {
         store.end_tenant(tenant).await?;
     }

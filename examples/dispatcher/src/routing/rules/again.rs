@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dispatch_api::__private::Denial;
 use dispatch_api::Envelope;
 
 use super::decide::{Unread, unserved};
@@ -157,8 +158,11 @@ impl View {
         if route.sinks().is_empty() {
             return Err(Unroutable::NoRoute);
         }
-        if self.check_tenant(route, tenant).is_err() {
-            return Err(Unroutable::TenantRemoved);
+        match self.check_tenant(route, tenant) {
+            Ok(()) => {}
+            // A hook that has been routed before was admitted then.
+            Err(Denial::Undeclared) if !entry.served.iter().any(SinkId::is_unrouted) => {}
+            Err(_) => return Err(Unroutable::TenantRemoved),
         }
 
         let mut sinks = unserved(route, &served);

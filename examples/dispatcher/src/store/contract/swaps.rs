@@ -309,7 +309,8 @@ async fn an_unrouted_hook_that_no_sink_selects_is_stored_without_deliveries(stor
         .with_filter(filter);
     let table = RouteTable::new()
         .with_source("github", [sink], HeaderForwarding::Default)
-        .with_event_type("github", [Field::Json("type".to_owned())]);
+        .with_event_type("github", [Field::Json("type".to_owned())])
+        .with_shared_tenant(SWAPPED);
     let _node = Node::start(store.store.clone(), table).await;
     let id = store
         .add(hook_of(

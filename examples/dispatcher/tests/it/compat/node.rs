@@ -135,10 +135,8 @@ impl Node {
         assert!(copied.unwrap().success());
         let sqs = server_with(&["main", "paused", "down"]).await;
         let claims_url = format!("file://{}", workplace.path("claims").display());
-        let config = workplace
-            .read("dispatcher.toml")
+        let config = read(&format!("stores/{fixture}/dispatcher.toml"))
             .replace("${STORE_URL}", store_url)
-            .replace("claim_check = { ", "claim_check = { auth.mode = \"none\", ")
             .replace("${CLAIMS_URL}", &claims_url)
             .replace("${SIGNING_SECRET}", "fixture-token")
             .replace("${DOWN_SQS_URL}", "${SQS_URL}")

@@ -40,7 +40,7 @@ async fn send_beside(workplace: &Workplace, url: &str, has_stored_tenant: bool) 
     let config = format!(
         "store = {{ url = '{url}', secrets_key = '{key}' }}
          sinks.log.kind = 'log'
-         sources.shop.sinks = ['log']"
+         sources.shop = {{ trust_url_tenant = true, sinks = ['log'] }}"
     );
     workplace.write("dispatcher.toml", &config);
     let hook = r#"{"source_id":"shop","tenant_id":"stored","body":"{}"}"#;

@@ -114,7 +114,8 @@ async fn every_command_reads_the_folders_file_by_default() {
         "store.url = 'sqlite:hooks.db'
          sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
-         sinks.main.kind = 'log'",
+         sinks.main.kind = 'log'
+         [tenants.acme]",
     );
     workplace.write("hooks.jsonl", &support::hooks("acme", 2));
     let lines = [
@@ -327,7 +328,8 @@ async fn any_stored_time_and_text_is_printed_safely() {
          store.url = 'sqlite:hooks.db'
          sources.github.verify.type = 'none'
          sources.github.sinks = ['main']
-         sinks.main.kind = 'log'",
+         sinks.main.kind = 'log'
+         [tenants.acme]",
     );
     assert_eq!(
         workplace.send(&support::hooks("acme", 1), &[]).await.status,

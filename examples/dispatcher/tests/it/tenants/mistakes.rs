@@ -115,7 +115,7 @@ async fn a_dot_in_a_name_is_explained() {
 }
 
 #[tokio::test]
-async fn a_second_store_in_another_folder_gets_a_warning() {
+async fn a_second_store_in_another_folder_is_an_error() {
     let config = "http = { ip = '127.0.0.1', port = 0 }\nadmin.port = 0\nsinks = {}\nsources = {}";
     let workplace = Workplace::new(config);
     let _first = Service::start(&workplace, &[]).await;

@@ -10,7 +10,8 @@ use crate::support::{has, sqs_sink, stored_bodies};
 use crate::wait::{eventually, until};
 
 const CURE: &str = "dispatcher tenants set acme --reuse";
-const TRUSTING: &str = "[sources.open]\ntrust_url_tenant = true\nsinks = ['main']";
+const TRUSTING: &str =
+    "[sources.open]\nverify.type = 'none'\ntrust_url_tenant = true\nsinks = ['main']";
 
 /// A service whose tenant `acme` was deleted with one dead letter.
 async fn after_a_deletion() -> Host {

@@ -101,6 +101,11 @@ async fn an_enqueued_hook_of_an_unknown_tenant_waits_and_can_be_replayed() {
         assert_eq!(hooks["entries"].as_array().unwrap().len(), count, "{code}");
     }
 
+    let filtered = json!({"kind": "filtered", "sink": "main", "since": "1h"});
+    let replay = host.call(Method::POST, "/v1/replays", filtered, 202).await;
+    let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
+    host.wait_for(&path, "state", json!("done")).await;
+
     let sinks = json!([host.sink("out", "other")]);
     host.put_sinks("/v1/tenants/Acme/sinks", sinks).await;
     let replay = json!({"kind": "dlq"});
@@ -149,7 +154,7 @@ async fn an_unreadable_body_reaches_no_filtered_sink_unless_the_source_says_so()
     host.expect("new", &[UNREADABLE].repeat(entrances)).await;
 
     host.workplace.write("body", UNREADABLE);
-    let ran = host.operate("explain strict --body body").await;
+    let ran = host.operate("explain strict body").await;
     has(&ran.stdout, "dead-lettered, because its filter cannot read");
 }
 
