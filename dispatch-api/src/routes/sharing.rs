@@ -76,7 +76,7 @@ impl Denial {
                 "TenantRemoved",
                 format!(
                     "the tenant `{tenant}` was deleted: stop its senders, or undo the deletion with \
-                     `dispatcher tenants set --reuse`"
+                     `dispatcher tenants set {tenant} FILE --reuse`"
                 ),
             ),
             Self::Removed => tenant_removed(),

@@ -36,7 +36,7 @@ pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
 pub(crate) use self::store::{
-    DEFAULT_STORE, default_store, reject_second_store, store_keys, store_url,
+    DEFAULT_STORE, default_store, reject_missing_store, reject_second_store, store_keys, store_url,
 };
 pub(crate) use self::unchanged::restore_sinks;
 use crate::claim_check::ClaimSettings;

@@ -109,6 +109,8 @@ pub(crate) struct FileRoutes {
     pub(crate) renames: RenameCache,
     /// Whether any source has an event type.
     pub(super) has_event_type: bool,
+    /// Whether any source says how requests to its URL are verified, which only a service needs.
+    pub(crate) has_verified_source: bool,
     /// The only tenant of each routed sink, or `None` if it may have several.
     owners: BTreeMap<String, Option<String>>,
 }
@@ -180,6 +182,7 @@ impl FileRoutes {
             routed
         });
 
+        self.has_verified_source |= routed.source.has_url() && !raw.omits_verification();
         if let Some(tenant) = &raw.tenant {
             self.tenants.entry(tenant.clone()).or_default();
         }
@@ -381,15 +384,15 @@ fn header_forwarding(value: Option<&Value>, problems: &mut Problems) -> HeaderFo
     let Some(value) = value.filter(|value| *value != "default") else {
         return HeaderForwarding::Default;
     };
-    let Ok(mut names) = Vec::<String>::deserialize(value) else {
+    let Ok(names) = Vec::<String>::deserialize(value) else {
         let text = "expected \"default\", or a list of header names, or []";
         problems.add("forward_headers", text);
         return HeaderForwarding::none();
     };
 
-    // As the name of a header, it would silently drop all those that it is meant to keep.
-    for name in names.iter_mut().filter(|name| *name == "default") {
-        *name = "*".to_owned();
+    if names.iter().any(|name| name == "default") {
+        let text = "\"default\" in a list is a header's name: write \"*\" for the default headers";
+        problems.warn("forward_headers", text);
     }
 
     let forwarding = HeaderForwarding::Only(names);

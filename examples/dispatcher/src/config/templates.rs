@@ -24,7 +24,7 @@ pub(super) fn check_file(routes: &FileRoutes, sinks: &Sinks, problems: &mut Prob
 }
 
 /// Checks a tenant of the admin API that has no sinks of its own.
-pub(super) fn check_shared(
+pub(super) fn check_source_sinks(
     tenant: &str,
     routes: &FileRoutes,
     sinks: &Sinks,

@@ -171,7 +171,7 @@ fn unroutable(cause: Unroutable) -> ApiError {
              replay with that sink as `to` and the hook's `id`",
         ),
         Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found")
-            .with_message("the hook's tenant was removed with its own sinks; configure it again"),
+            .with_message("the hook's tenant is not declared; configure it first"),
         Unroutable::NoRoute => ApiError::not_found("source_not_found").with_message(
             "the hook's source was removed; configure it again, or start a replay with `to` and the hook's `id`",
         ),

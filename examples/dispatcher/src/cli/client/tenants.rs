@@ -128,8 +128,8 @@ async fn set(
 
     let result = match (change.dry_run, change.created) {
         (true, _) => DRY_RUN,
-        (false, true) if !sets_sinks => "its name can be used again",
-        (false, false) if !sets_sinks => "unchanged; its name can already be used",
+        (false, true) if !sets_sinks => "its name is released; declare the tenant to use it",
+        (false, false) if !sets_sinks => "unchanged; its name is not reserved",
         (false, true) => "created",
         (false, false) => "updated",
     };

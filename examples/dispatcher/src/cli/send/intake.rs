@@ -17,6 +17,7 @@ use super::hook::Hook;
 use super::ids::IdLines;
 use super::input::{Input, Line, MAX_LINE_BYTES};
 use super::output::Reported;
+use super::rejected::Rejected;
 use super::report::Read;
 use super::tenants::Tenants;
 use crate::ingest::Source;
@@ -32,6 +33,12 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const DEDUPE_WINDOW: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 const NO_EVENT_ID: &str = "is not set, and the hook lacks the event id that its source reads, so a \
                            consumer cannot deduplicate it against live traffic";
+
+/// The hooks that an interrupted run has rejected, and their input, opened at its start.
+pub(super) struct Retries {
+    pub(super) input: Input,
+    pub(super) rejected: Vec<Rejected>,
+}
 
 pub(super) struct Intake {
     routes: Arc<TenantRoutes>,
@@ -50,11 +57,14 @@ struct Batch {
     lines: Vec<BatchLine>,
     /// The size of the input that was read for it.
     bytes: usize,
+    rejected: Rejected,
 }
 
 /// The facts about a hook that are reported once the store has its result.
 struct BatchLine {
     location: Location,
+    /// The offset at which it ends in the input.
+    end: u64,
     /// The id, if the line sets it.
     id: Option<EnvelopeId>,
     /// The hook, if no sink selects it.
@@ -81,12 +91,51 @@ impl Intake {
     }
 
     /// Reads until the input ends or fails, or a shutdown is requested.
-    pub(super) async fn read(mut self, mut input: Input, stop: &Stop) -> Read {
-        if let Err(error) = self.read_batches(&mut input, stop).await {
+    pub(super) async fn read(
+        mut self,
+        mut input: Input,
+        retries: Option<Retries>,
+        stop: &Stop,
+    ) -> Read {
+        let read_all = async {
+            if let Some(retries) = retries {
+                let retried = self.retry(retries, stop).await;
+                retried.context("the rejected hooks of the interrupted run were not retried")?;
+            }
+            self.read_batches(&mut input, stop).await
+        };
+        if let Err(error) = read_all.await {
             self.read.fault = Some(format!("{error:#}"));
         }
         self.diagnostics.end_streak();
         self.read
+    }
+
+    async fn retry(&mut self, retries: Retries, stop: &Stop) -> anyhow::Result<()> {
+        let Retries {
+            mut input,
+            rejected,
+        } = retries;
+        for Rejected { key, ends } in rejected {
+            if stop.deadline().is_some() {
+                break;
+            }
+
+            let mut batch = Batch::default();
+            batch.rejected.key = key;
+            for end in ends {
+                while let Some(line) = input.next().await? {
+                    if input.offset() >= end {
+                        self.add(line, &input, &mut batch).await;
+                        break;
+                    }
+                }
+            }
+
+            let remaining = batch.rejected.to_row(input.name());
+            self.store(batch, input.name(), vec![remaining]).await?;
+        }
+        Ok(())
     }
 
     async fn read_batches(&mut self, input: &mut Input, stop: &Stop) -> anyhow::Result<()> {
@@ -109,25 +158,33 @@ impl Intake {
             };
 
             let mut batch = Batch::default();
-            self.add(first, input.ordinal(), &mut batch).await;
+            batch.rejected.key = input.offset();
+            self.add(first, input, &mut batch).await;
             while batch.hooks.len() < MAX_BATCH_HOOKS
                 && batch.bytes < MAX_BATCH_BYTES
                 && input.has_line()
                 && let Some(line) = input.next().await?
             {
-                self.add(line, input.ordinal(), &mut batch).await;
+                self.add(line, input, &mut batch).await;
             }
 
-            self.store(batch, input.position()).await.with_context(|| {
-                format!(
-                    "the batch that ends at line {} was not stored",
-                    input.line()
-                )
-            })?;
+            let mut rows = Vec::from_iter(input.position());
+            if !rows.is_empty() && !batch.rejected.ends.is_empty() {
+                rows.push(batch.rejected.to_row(input.name()));
+            }
+            self.store(batch, input.name(), rows)
+                .await
+                .with_context(|| {
+                    format!(
+                        "the batch that ends at line {} was not stored",
+                        input.line()
+                    )
+                })?;
         }
     }
 
-    async fn add(&mut self, line: Line, ordinal: Option<u64>, batch: &mut Batch) {
+    async fn add(&mut self, line: Line, input: &Input, batch: &mut Batch) {
+        let (ordinal, end) = (input.ordinal(), input.offset());
         let (line, parsed) = match line {
             Line::Text(number, text) => {
                 batch.bytes += text.len();
@@ -141,6 +198,7 @@ impl Intake {
             Ok(hook) => hook,
             Err(problems) => {
                 self.read.bad_lines += 1;
+                batch.rejected.ends.push(end);
                 return self.diagnostics.rejected(location, problems);
             }
         };
@@ -166,12 +224,14 @@ impl Intake {
                     .accepted(location, &warnings.take_warnings());
                 batch.lines.push(BatchLine {
                     location,
+                    end,
                     id: new.has_callers_id.then(|| new.envelope.id()),
                     filtered: new.sinks.is_empty().then(|| new.envelope.clone()),
                 });
                 batch.hooks.push(new);
             }
             Err(error) => {
+                batch.rejected.ends.push(end);
                 let sink = hook.only_sink.unwrap_or_default();
                 let delivery = DueDelivery::new(Key::default(), hook.envelope, sink);
                 let mut writer = self.outbox.writer.lock().await;
@@ -205,8 +265,16 @@ impl Intake {
         Ok(routed)
     }
 
-    async fn store(&mut self, batch: Batch, position: Option<Position>) -> Result<(), StoreError> {
-        let results = self.outbox.store.keep_all(batch.hooks, position).await?;
+    /// Stores a batch in one transaction with the `rows` that record the progress in `input`.
+    async fn store(
+        &mut self,
+        batch: Batch,
+        input: &str,
+        rows: Vec<Position>,
+    ) -> Result<(), StoreError> {
+        let (mut rejected, store) = (batch.rejected, &self.outbox.store);
+        let recorded = rejected.ends.len();
+        let results = store.keep_all(batch.hooks, rows).await?;
         for (result, line) in results.into_iter().zip(batch.lines) {
             let stored_as = match result {
                 Ok(Kept::New) => {
@@ -222,6 +290,7 @@ impl Intake {
                 Err(SharedId) => {
                     self.read.hooks -= 1;
                     self.read.bad_lines += 1;
+                    rejected.ends.push(line.end);
                     let problems = self.id_lines.shared(line.id);
                     self.diagnostics.rejected(line.location, problems);
                     None
@@ -230,6 +299,11 @@ impl Intake {
             if let Some(id) = stored_as {
                 self.id_lines.add(id, line.location);
             }
+        }
+
+        if rejected.ends.len() > recorded && !input.is_empty() {
+            let row = rejected.to_row(input);
+            store.keep_all(Vec::new(), [row]).await?;
         }
 
         // Reading does not wait for standard output: a task that holds the writer flushes it.

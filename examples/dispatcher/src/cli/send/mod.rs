@@ -43,8 +43,8 @@
 //! an older format, has anything paused or broken, or is PostgreSQL. It then warns, and behaves like
 //! a run without a store.
 //!
-//! A resumed run retries its own dead letters, but not those that the service, a replay or an
-//! operator left. Deliveries to sinks that the run lacks stay pending, and make it exit with 3. The
+//! A resumed run retries its own dead letters and invalid lines, but not the dead letters that the
+//! service, a replay or an operator left. Deliveries to sinks that the run lacks stay pending, and make it exit with 3. The
 //! input of a completed run is read again from the start.
 
 mod dead_letters;
@@ -56,6 +56,7 @@ mod intake;
 mod output;
 mod pipeline;
 mod record;
+mod rejected;
 mod report;
 mod service;
 mod tenants;
@@ -73,14 +74,16 @@ use metrics_exporter_prometheus::PrometheusHandle;
 
 use self::dead_letters::DeadLetters;
 use self::input::Input;
+use self::intake::Retries;
 use self::pipeline::{DRAIN_TIME, Output, send};
+use self::rejected::Rejected;
 use self::report::Summary;
 use self::service::Service;
 use super::args::SendArgs;
 use super::serve;
 use crate::admin;
 use crate::claim_check;
-use crate::config::{Config, default_store, reject_second_store};
+use crate::config::{Config, default_store, reject_missing_store, reject_second_store};
 use crate::health::Health;
 use crate::http::auth::Access;
 use crate::store::{Sqlite, Store};
@@ -114,6 +117,8 @@ async fn send_input(
     let path = args.input.display();
     let input = Input::open(&args.input, read).await;
     let input = input.map_err(|error| format!("cannot read {path}: {error}"))?;
+    let retries = retries(&store, &input, &args.input).await;
+    let retries = retries.map_err(|error| format!("cannot resume {path}: {error}"))?;
 
     let stop = Stop::new();
     let mut output = Output {
@@ -151,8 +156,22 @@ async fn send_input(
     let signals = Signals::listen();
     let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
     tokio::spawn(signals.escalate(stop.clone(), DRAIN_TIME));
-    let summary = send(service, store, input, output, stop).await;
+    let summary = send(service, store, input, retries, output, stop).await;
     summary.map_err(|error| error.to_string())
+}
+
+/// The hooks before the position of `input` that are not in the store.
+async fn retries(store: &Sqlite, input: &Input, path: &Path) -> anyhow::Result<Option<Retries>> {
+    if input.offset() == 0 {
+        // The file may have changed since an interrupted run.
+        store.forget_position(input.name()).await?;
+        return Ok(None);
+    }
+
+    Ok(Some(Retries {
+        rejected: Rejected::load(store, input.name()).await?,
+        input: Input::open(path, None).await?,
+    }))
 }
 
 async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service, Sqlite), String> {
@@ -163,6 +182,9 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
 
     let store = config.store.clone().unwrap_or_else(default_store);
     reject_second_store(path, &store.location)?;
+    if config.definitions.routes.has_verified_source {
+        reject_missing_store(path, &store.location)?;
+    }
     if config.settings.paused {
         return Err(
             "`send` would never finish with `dispatch.paused = true`: remove that setting, or use \

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::dead_letters::DeadLetters;
 use super::input::Input;
-use super::intake::Intake;
+use super::intake::{Intake, Retries};
 use super::output::{Reported, Writer};
 use super::record::Record;
 use super::report::{Summary, progress_bar};
@@ -49,6 +49,7 @@ pub(super) async fn send(
     mut service: Service,
     store: Sqlite,
     input: Input,
+    retries: Option<Retries>,
     output: Output,
     stop: Stop,
 ) -> Result<Summary, StoreError> {
@@ -92,7 +93,7 @@ pub(super) async fn send(
     let intake = Intake::new(routes, tenants, services, Arc::clone(&outbox), bar.clone());
     let input_name = input.name().to_owned();
     let work = async {
-        let read = intake.read(input, &stop).await;
+        let read = intake.read(input, retries, &stop).await;
         tokio::select! {
             () = store.at_most(0) => {}
             count = only_unroutable(&shared) => terminal::warn(&format!(

@@ -31,6 +31,7 @@ use std::sync::{
 };
 use std::time::Duration;
 
+use dispatch_api::__private::Membership;
 use dispatch_api::routes::TenantRoutes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -159,6 +160,12 @@ impl RouterState {
         self.view().active.is_vacant(tenant)
     }
 
+    /// What the active routes know about a tenant that is not declared.
+    pub(crate) fn membership_of_absent(&self, source: &str, tenant: &str) -> Membership {
+        let view = self.view();
+        view.membership_of_absent(view.routes().resolve(source, tenant), tenant)
+    }
+
     /// Whether the active routes have or once had a tenant with this name.
     pub(crate) fn has_known(&self, tenant: &str) -> bool {
         self.view().active.table.tenant(tenant).since != 0
@@ -167,14 +174,6 @@ impl RouterState {
     /// Whether the active routes give this tenant no sinks of its own.
     pub(crate) fn lacks_sinks(&self, tenant: &str) -> bool {
         self.view().routes().tenant(tenant).sinks().is_empty()
-    }
-
-    /// Whether a request that arrived at this time was meant for the own sinks of a tenant that has
-    /// been removed since.
-    pub(crate) fn has_lost_sinks(&self, source: &str, tenant: &str, arrived_at: i64) -> bool {
-        let view = self.view();
-        let route = view.routes().resolve(source, tenant);
-        route.is_lost(tenant) && Some(arrived_at) <= route.tenant.used_until
     }
 
     /// The active epoch, if its file sets the tenant's sinks.

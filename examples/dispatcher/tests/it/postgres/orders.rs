@@ -104,7 +104,7 @@ async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() 
         .unwrap();
     let queues = server_with(&["hooks.fifo"]).await;
     let config = config_on(&url, &sqs_sink(&queues.queue_url("hooks.fifo")), 0);
-    let workplace = Workplace::new(&config);
+    let workplace = Workplace::new(&(config + "[tenants.acme]"));
     let mut killed = Service::start(&workplace, &[]).await;
     let _survivor = Service::start(&workplace, &[]).await;
 

@@ -44,8 +44,11 @@ async fn finish(run: Child) -> Ran {
 
 /// Leaves two pending hooks of each tenant in the progress file.
 async fn interrupt_a_run(host: &Host) {
-    let input = hooks("acme", 2) + &hooks("globex", 2);
-    host.workplace.write("hooks.jsonl", &input);
+    interrupt_a_run_of(host, &(hooks("acme", 2) + &hooks("globex", 2))).await;
+}
+
+async fn interrupt_a_run_of(host: &Host, input: &str) {
+    host.workplace.write("hooks.jsonl", input);
     let outage = Fault::answer(Answer::error(ErrorCode::ServiceUnavailable));
     host.sqs.fault(None, outage.always());
     host.sqs.clear_requests();
@@ -95,7 +98,24 @@ async fn a_resumed_run_gives_nothing_to_the_next_tenant_with_a_name() {
     }
 }
 
+async fn a_resumed_run_retries_what_the_interrupted_one_rejected() {
+    let host = host().await;
+    let rejected = hooks("initech", 2) + "not JSON\n" + &hooks("hooli", 1);
+    interrupt_a_run_of(&host, &(rejected + &hooks("acme", 1))).await;
+    let sinks = json!([host.sink("out", "new")]);
+    host.put_sinks("/v1/tenants/initech/sinks", sinks).await;
+
+    let ran = finish(start(&host)).await;
+
+    assert_eq!(ran.status, 3, "{}", ran.stderr);
+    has(&ran.stderr, "line 3: not JSON");
+    has(&ran.stderr, "3 delivered, 1 dead-lettered");
+    host.expect("new", &["hook 0", "hook 1"]).await;
+    host.expect("old", &["hook 0"]).await;
+}
+
 on_both_stores!(
+    a_resumed_run_retries_what_the_interrupted_one_rejected,
     a_resumed_run_follows_a_swap_and_a_pause,
     a_resumed_run_gives_nothing_to_the_next_tenant_with_a_name,
 );

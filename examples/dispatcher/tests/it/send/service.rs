@@ -255,3 +255,24 @@ async fn a_run_retries_no_dead_letter_that_the_service_or_an_operator_left() {
     let untouched = "SELECT count(*) FROM deliveries WHERE state = 2 AND took = -1";
     assert_eq!(store.query_row(untouched, [], |row| row.get(0)), Ok(6));
 }
+
+#[tokio::test]
+async fn a_services_file_needs_its_relative_store_in_any_other_folder() {
+    for (verify, folder, status) in [
+        ("sources.github.verify.type = 'none'", "other", 1),
+        ("sources.github.verify.type = 'none'", "", 0),
+        ("sources.github.verify.type = 'internal'", "other", 0),
+        ("", "other", 0),
+    ] {
+        let config = CONFIG.replace("sources.github.verify.type = 'none'", verify);
+        let workplace = Workplace::new(&config);
+        let (file, folder) = (workplace.path("dispatcher.toml"), workplace.path(folder));
+        std::fs::create_dir_all(&folder).unwrap();
+
+        let mut send = workplace.command(&["send", "--config", file.to_str().unwrap()]);
+        let ran = Ran::from(send.current_dir(folder).output().await.unwrap());
+
+        assert_eq!(ran.status, status, "{verify}: {}", ran.stderr);
+        assert_eq!(ran.stderr.contains("set an absolute path"), status == 1);
+    }
+}

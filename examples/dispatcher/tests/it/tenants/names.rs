@@ -43,7 +43,7 @@ const NAMINGS: [Naming; 3] = [
         queue: "main",
     },
     Naming {
-        text: "[sources.billing]\ntenant = 'acme'\nsinks = ['own']\n",
+        text: "[sources.billing]\nverify.type = 'none'\ntenant = 'acme'\nsinks = ['own']\n",
         path: "billing",
         queue: "new",
     },
@@ -72,7 +72,7 @@ async fn post_to(host: &Host, node: &Service, path: &str) -> u16 {
 
 async fn the_api_rejects_a_deleted_name_and_no_other() {
     let host = after_a_deletion().await;
-    let source = json!({"name": "own", "sinks": ["main"]});
+    let source = json!({"name": "own", "verify": {"type": "none"}, "sinks": ["main"]});
     for (method, path, body, accepted) in [
         (
             Method::PUT,
@@ -145,7 +145,7 @@ async fn reuse_without_a_definition_changes_only_a_deleted_name() {
     has(&ran.stdout, "unchanged");
     assert_eq!(host.get(globex).await, before);
 
-    let source = json!({"name": "own", "sinks": ["main"]});
+    let source = json!({"name": "own", "verify": {"type": "none"}, "sinks": ["main"]});
     host.operate("tenants set acme --reuse").await;
     assert_eq!(host.try_send("acme/open", "too early").await, 404);
     host.delete("/v1/tenants/acme", 200).await;

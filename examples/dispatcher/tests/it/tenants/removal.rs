@@ -231,19 +231,22 @@ async fn a_removed_tenants_quarantined_requests_do_not_reach_the_shared_sinks() 
     quarantine(&host).await;
     host.edit_file(tenant, "");
     host.reload("configuration reloaded").await;
-    // This one would have gone to the shared sink.
-    quarantine(&host).await;
-    let later = host.get("/v1/quarantine").await["entries"][0]["id"].clone();
     host.edit_file("'wrong'", "'right'");
     host.reload("configuration reloaded").await;
 
-    let release = json!({"kind": "quarantine"});
-    let replay = host.call(Method::POST, "/v1/replays", release, 202).await;
-    let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
-    host.wait_for(&path, "state", json!("done")).await;
+    let release = async |host: &Host| {
+        let release = json!({"kind": "quarantine"});
+        let replay = host.call(Method::POST, "/v1/replays", release, 202).await;
+        let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
+        host.wait_for(&path, "state", json!("done")).await;
+        host.get(&path).await["moved"].clone()
+    };
+    assert_eq!(release(&host).await, 0);
+
+    host.edit_file("[sinks.own]", "[tenants.acme]\n[sinks.own]");
+    host.reload("configuration reloaded").await;
+    assert_eq!(release(&host).await, 1);
     host.expect("main", &["hook"]).await;
-    assert_eq!(host.get("/v1/hooks").await["entries"][0]["id"], later);
-    assert_eq!(host.get(&path).await["moved"], 1);
 }
 
 on_both_stores!(

@@ -17,11 +17,13 @@ sinks = ["main"]
 "#;
 
 /// A source, a tenant, and the code of the dead letter if the hook must not reach the shared sink.
-const CASES: [(&str, &str, Option<&str>); 8] = [
+const CASES: [(&str, &str, Option<&str>); 10] = [
     ("shop", "default", None),
     ("shop", "globex", None),
     ("shop", "Acme", Some("UnknownTenant")),
     ("shop", "gone", Some("TenantRemoved")),
+    ("shop", "dropped", Some("TenantRemoved")),
+    ("open", "dropped", Some("TenantRemoved")),
     ("open", "default", None),
     ("open", "globex", None),
     ("open", "Acme", None),
@@ -29,8 +31,13 @@ const CASES: [(&str, &str, Option<&str>); 8] = [
 ];
 
 /// `acme` has its own sink, `globex` uses the shared one, and `gone` used it until its deletion.
+/// `dropped` had its own sink until it was removed from the file.
 async fn host_with_tenants() -> Host {
-    let host = Host::start(SOURCES).await;
+    let dropped = "[tenants.dropped]\nsinks = ['own']";
+    let mut host = Host::start(&format!("{SOURCES}[sinks.own]\nkind = 'log'\n{dropped}")).await;
+    host.edit_file(dropped, "");
+    host.reload("configuration reloaded").await;
+
     host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
     for tenant in ["globex", "gone"] {
         let path = format!("/v1/tenants/{tenant}/sinks");
@@ -87,16 +94,16 @@ async fn an_enqueued_hook_of_an_unknown_tenant_waits_and_can_be_replayed() {
     expect_shared(&host, &admitted()).await;
     until("the status names the hooks that wait", async || {
         let status = host.get("/v1/status").await;
-        status.to_string().contains("3 enqueued hooks")
+        status.to_string().contains("5 enqueued hooks")
     })
     .await;
 
     // The service would wait for five minutes. An embedding program with its routes does not.
     host.stop().await;
     let config = host.workplace.read("dispatcher.toml");
-    embedder::run(&config, &[], 0, 3).await;
+    embedder::run(&config, &[], 0, 5).await;
     host.resume().await;
-    for (code, count) in [("UnknownTenant", 1), ("TenantRemoved", 2)] {
+    for (code, count) in [("UnknownTenant", 1), ("TenantRemoved", 4)] {
         let hooks = host.get(&format!("/v1/hooks?code={code}")).await;
         assert_eq!(hooks["entries"].as_array().unwrap().len(), count, "{code}");
     }
@@ -108,10 +115,10 @@ async fn an_enqueued_hook_of_an_unknown_tenant_waits_and_can_be_replayed() {
 
     let sinks = json!([host.sink("out", "other")]);
     host.put_sinks("/v1/tenants/Acme/sinks", sinks).await;
-    let replay = json!({"kind": "dlq"});
+    let replay = json!({"kind": "dlq", "tenant": "Acme"});
     host.call(Method::POST, "/v1/replays", replay, 202).await;
     host.expect("other", &["shop Acme"]).await;
-    host.wait_for("/v1/dlq", "total", json!(2)).await;
+    host.wait_for("/v1/dlq", "total", json!(4)).await;
     expect_shared(&host, &admitted()).await;
 }
 
@@ -154,7 +161,7 @@ async fn an_unreadable_body_reaches_no_filtered_sink_unless_the_source_says_so()
     host.expect("new", &[UNREADABLE].repeat(entrances)).await;
 
     host.workplace.write("body", UNREADABLE);
-    let ran = host.operate("explain strict body").await;
+    let ran = host.operate("explain --source strict body").await;
     has(&ran.stdout, "dead-lettered, because its filter cannot read");
 }
 

@@ -129,6 +129,11 @@ impl Input {
         self.returned.line
     }
 
+    /// The number of bytes up to the end of the last hook.
+    pub(crate) fn offset(&self) -> u64 {
+        self.returned.bytes
+    }
+
     /// The ordinal of the last hook, if hooks can share a line.
     pub(crate) fn ordinal(&self) -> Option<u64> {
         (self.stream.layout == Some(Layout::Objects)).then_some(self.returned.hooks)

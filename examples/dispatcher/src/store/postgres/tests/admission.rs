@@ -329,11 +329,12 @@ async fn a_stale_node_stores_a_hook_by_the_current_routes_or_not_at_all() {
 #[ignore = "needs PostgreSQL"]
 async fn a_long_dead_node_does_not_decide_the_route_of_the_inbox() {
     let (db, to) = (Database::create().await, Arrivals::default());
-    drop(Node::open(&db, to.file(&[("orders", "old")])).await);
+    let file = |sink| to.file(&[("orders", sink)]).with_shared_tenant("acme");
+    drop(Node::open(&db, file("old")).await);
     db.run("UPDATE presences SET seen_at = seen_at - 40000; UPDATE nodes SET leased_until = now_ms() - 25000").await;
     enqueue(&db, "orders", 1, 3).await;
 
-    let node = Node::open(&db, to.file(&[("orders", "new")])).await.run();
+    let node = Node::open(&db, file("new")).await.run();
     node.until_left_alone(3).await;
     assert_eq!(db.count("deliveries WHERE sink = '(unrouted)'").await, 3);
     // The node does this once it has reached the database for a lease.
@@ -408,9 +409,8 @@ async fn the_trial_lane_of_a_new_source_follows_a_swap_in_order() {
 async fn hooks_without_a_route_are_counted_and_not_read_again() {
     const WAITING: usize = 3_000;
     let (db, to) = (Database::create().await, Arrivals::default());
-    let node = Node::open(&db, to.file(&[("orders", "shared")]))
-        .await
-        .run();
+    let file = to.file(&[("orders", "shared")]).with_shared_tenant("acme");
+    let node = Node::open(&db, file).await.run();
     enqueue(&db, "misspelt", 1, WAITING).await;
     db.until("SELECT count(*) = 0 FROM inbox").await;
     assert_eq!(

@@ -49,11 +49,10 @@ impl Hook {
 }
 
 impl Model {
-    /// An enqueued hook needs no declared tenant, but the route of one that has gone together with its
-    /// own sinks is lost.
+    /// An enqueued hook is routed only while a request would be accepted.
     pub(super) fn admit(&self, hook: &Hook) -> Outcome {
         let context = self.context(hook);
-        if context.has_lost_own_sinks() || !context.route.has_source {
+        if !self.config.accepts(hook.tenant, hook.source) {
             return Outcome::Stays(Sink::unrouted());
         }
         let mut sinks = context.route.sinks().to_vec();
