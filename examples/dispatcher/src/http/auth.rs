@@ -98,7 +98,7 @@ impl Access {
     /// The rules that apply when a reload replaces `current` with these. A closed listener stays
     /// closed, so that revoking its last token does not admit everyone.
     pub(crate) fn replacing(mut self, current: &Self) -> Self {
-        if self.is_open() && !current.is_open() {
+        if self.has_open_metrics() && !current.is_open() {
             self.is_behind_proxy = false;
             self.mode = match current.has_open_metrics() {
                 true => Mode::Unset,

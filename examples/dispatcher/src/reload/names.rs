@@ -28,7 +28,8 @@ const MAX_COUNTED: i64 = 10_000;
     "the tenant `{0}` was deleted, but its tokens, its senders' retries, its idempotency keys, and the \
      queues and claim-check folders that are named after it would pass to a new tenant with this name: \
      choose another name; to undo the deletion, or if none of those remain, run \
-     `dispatcher tenants set {0} --reuse` (`?reuse=true` in the API)"
+     `dispatcher tenants set {0} --reuse FILE` (`?reuse=true` in the API), without FILE if the \
+     configuration file or a source defines the tenant"
 )]
 pub(crate) struct DeletedName(pub(super) String);
 

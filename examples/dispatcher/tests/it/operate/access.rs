@@ -244,12 +244,12 @@ async fn removing_the_last_admin_token_leaves_only_the_private_one() {
         // The second reload starts from a listener without tokens.
         for _ in 0..2 {
             reload(&workplace, &mut service, &file(added), "reloaded").await;
-            for token in [None, Some(TOKEN)] {
-                assert_eq!(
-                    status(&admin, "v1/hooks", token).await,
-                    401,
-                    "{kept}{added}"
-                );
+            for (path, token) in [
+                ("v1/hooks", None),
+                ("v1/hooks", Some(TOKEN)),
+                ("metrics", None),
+            ] {
+                assert_eq!(status(&admin, path, token).await, 401, "{kept}{added}");
             }
             let is_usable = async || whoami(&workplace, &admin).await.status == 0;
             until("the token is stored", is_usable).await;

@@ -83,7 +83,12 @@ async fn the_api_rejects_a_deleted_name_and_no_other() {
         (Method::PUT, "sinks", json!({"sinks": ["main"]}), 200),
         (Method::POST, "sources?dry_run=true", source.clone(), 200),
         (Method::POST, "sources", source, 201),
-        (Method::POST, "sources", json!({"name": "follows"}), 201),
+        (
+            Method::POST,
+            "sources",
+            json!({"name": "follows", "verify": {"type": "none"}}),
+            201,
+        ),
     ] {
         let of = |tenant| format!("/v1/tenants/{tenant}/{path}");
         let error = host
