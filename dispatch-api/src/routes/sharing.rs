@@ -3,17 +3,13 @@
 //! Both engines and every entrance of the service ask [`check_shared`]. Each of them supplies only
 //! what it knows about the tenant.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::history::{RouteId, find};
 use super::{NamedSink, RouteSnapshot, is_placeholder};
-use crate::contract::envelope::{Envelope, EnvelopeId};
+use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
 use crate::plugin::shown;
-
-/// Beyond this number, the oldest fallbacks are forgotten, and their deliveries are dead-lettered.
-const MAX_FALLBACKS: usize = 100_000;
 
 /// What the routes know about the tenant of a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,17 +88,6 @@ pub fn tenant_removed() -> SinkError {
     SinkError::config("TenantRemoved", text)
 }
 
-/// The new hooks of removed tenants that were routed to a shared sink whose name the tenant's own
-/// sink had too. Nothing else distinguishes their deliveries from the tenant's backlog.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Fallbacks(Arc<Mutex<BTreeSet<(EnvelopeId, String)>>>);
-
-impl Fallbacks {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<(EnvelopeId, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl RouteSnapshot {
     /// Lets a new hook reach the sinks that it has been routed to.
     pub(super) fn record_fallback(&self, hook: &Envelope, sinks: &[Arc<str>]) {
@@ -110,11 +95,7 @@ impl RouteSnapshot {
         if let Some(tenant) = hook.tenant_id()
             && sinks.iter().any(is_ambiguous)
         {
-            let mut fallbacks = self.fallbacks.lock();
-            if fallbacks.len() == MAX_FALLBACKS {
-                fallbacks.pop_first();
-            }
-            fallbacks.insert((hook.id(), tenant.to_owned()));
+            self.fallbacks.insert(hook.id(), tenant);
         }
     }
 
@@ -143,7 +124,7 @@ impl RouteSnapshot {
                 return self.had_own_sink(tenant, sink);
             };
 
-            let is_fallback = || self.fallbacks.lock().contains(&(hook.id(), tenant.into()));
+            let is_fallback = || self.fallbacks.contains(hook.id(), tenant);
             match find(&source.sinks, sink) {
                 Some(_) if source.keeps_sinks => false,
                 // A sink of the tenant can have had the name of a shared one.

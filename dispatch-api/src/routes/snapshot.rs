@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::fallbacks::Fallbacks;
 use super::history::{RouteHistory, RouteId, find};
 use super::shards::ShardedMap;
-use super::sharing::Fallbacks;
 use super::sink::{NamedSink, Profile};
 use super::slot::Slot;
 use super::table::{RouteChange, SourceRoute, TenantRoute};

@@ -167,7 +167,7 @@ impl HeaderForwarding {
 
     /// Returns whether an entry selects this private header deliberately. A pattern counts only if
     /// it is private itself: `cf-access-*` is, but `cf-*` is not.
-    pub(super) fn lists_private(&self, name: &str, is_private: impl Fn(&str) -> bool) -> bool {
+    fn lists_private(&self, name: &str, is_private: impl Fn(&str) -> bool) -> bool {
         let Self::Only(entries) = self else {
             return false;
         };
@@ -177,7 +177,7 @@ impl HeaderForwarding {
     }
 
     /// Whether a header matches one of the host's `patterns`, and is not listed.
-    pub(super) fn omits_private(&self, name: &str, patterns: &[String]) -> bool {
+    fn omits_private(&self, name: &str, patterns: &[String]) -> bool {
         let is_private = |name: &str| patterns.iter().any(|pattern| matches(pattern, name));
         // Sinks need these to describe the body, to detect loops and to omit other headers.
         let needed = [CONTENT_ENCODING, HOPS_HEADER, "connection"];
@@ -197,7 +197,7 @@ impl HeaderForwarding {
         let is_kept = |header: &HeaderField| {
             let name = header.name();
             !self.omits_private(name, patterns)
-                && !signatures.is_some_and(|it| it.withholds_from(self, hook.tenant_id(), name))
+                && !is_withheld_signature(name, self, signatures, hook.tenant_id())
         };
         if patterns.is_empty() && signatures.is_none() || hook.headers().iter().all(is_kept) {
             return Cow::Borrowed(hook);
@@ -205,6 +205,30 @@ impl HeaderForwarding {
         let kept = hook.headers().iter().filter(|header| is_kept(header));
         Cow::Owned(hook.clone().with_headers(kept.cloned()))
     }
+}
+
+/// Whether a header is [private](super::private_headers::is_private_header), and `forwarding` does not list it.
+#[must_use]
+pub fn is_unlisted_private_header(
+    name: &str,
+    forwarding: &HeaderForwarding,
+    patterns: &[String],
+) -> bool {
+    is_proxy_credential(name) && !forwarding.lists_private(name, is_proxy_credential)
+        || forwarding.omits_private(name, patterns)
+}
+
+/// Whether a header is a signature that the tenant's sinks must not receive. They receive one that
+/// `forwarding` lists by its full name.
+#[must_use]
+pub fn is_withheld_signature(
+    name: &str,
+    forwarding: &HeaderForwarding,
+    signatures: Option<&SignatureHeaders>,
+    tenant: Option<&str>,
+) -> bool {
+    signatures.is_some_and(|it| it.withholds(tenant, name))
+        && !forwarding.lists_private(name, |entry| entry.eq_ignore_ascii_case(name))
 }
 
 /// Whether any configuration can forward the header with this lower-case name.

@@ -1,7 +1,5 @@
 //! Headers that carry a proxy's credentials, and are forwarded only if the source lists them.
 
-use super::headers::HeaderForwarding;
-
 /// The prefixes of the secrets, tokens and identity assertions that proxies and load balancers add.
 /// `cf-`, `x-amzn-` and `x-goog-` would be too broad, because providers use them too.
 const PROXY_CREDENTIALS: [&str; 24] = [
@@ -41,17 +39,6 @@ pub(super) fn is_proxy_credential(name: &str) -> bool {
 #[must_use]
 pub fn is_private_header(name: &str, patterns: &[String]) -> bool {
     is_proxy_credential(name) || patterns.iter().any(|pattern| matches(pattern, name))
-}
-
-/// Whether a header is [private](is_private_header), and `forwarding` does not list it.
-#[must_use]
-pub fn is_unlisted_private_header(
-    name: &str,
-    forwarding: &HeaderForwarding,
-    patterns: &[String],
-) -> bool {
-    is_proxy_credential(name) && !forwarding.lists_private(name, is_proxy_credential)
-        || forwarding.omits_private(name, patterns)
 }
 
 fn starts_with(name: &str, prefix: &str) -> bool {
@@ -97,7 +84,8 @@ mod tests {
             let hook = forwarding.without_private(&hook, &patterns, None);
             let is_forwarded = !forwarding.apply(hook.headers()).is_empty();
             assert_eq!(is_forwarded, expected, "{name}, {entry:?}");
-            let is_discarded = super::is_unlisted_private_header(name, &forwarding, &patterns);
+            let is_discarded =
+                crate::__private::is_unlisted_private_header(name, &forwarding, &patterns);
             assert_eq!(is_discarded, !expected, "{name}, {entry:?}");
         }
     }

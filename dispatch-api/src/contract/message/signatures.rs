@@ -3,8 +3,6 @@
 //! Most signatures do not cover the URL. A tenant that received one could post the same request to
 //! another tenant's URL, where it would pass verification.
 
-use super::headers::HeaderForwarding;
-
 /// Parts of the names that providers give to their signature headers.
 const SIGNATURE_WORDS: [&str; 3] = ["hmac", "signature", "x-trello-webhook"];
 
@@ -37,17 +35,5 @@ impl SignatureHeaders {
                 tenant != "default" && SIGNATURE_WORDS.iter().any(|word| header.contains(word))
             }
         }
-    }
-
-    /// The same for the tenant's sinks, which receive a signature that is listed by its full name.
-    #[must_use]
-    pub fn withholds_from(
-        &self,
-        forwarding: &HeaderForwarding,
-        tenant: Option<&str>,
-        header: &str,
-    ) -> bool {
-        self.withholds(tenant, header)
-            && !forwarding.lists_private(header, |entry| entry.eq_ignore_ascii_case(header))
     }
 }

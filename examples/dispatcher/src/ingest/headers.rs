@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use dispatch_api::__private::{SignatureHeaders, is_unlisted_private_header};
+use dispatch_api::__private::{
+    SignatureHeaders, is_unlisted_private_header, is_withheld_signature,
+};
 use dispatch_api::Envelope;
 use dispatch_api::message::{HeaderField, HeaderForwarding};
 use serde_json::Value;
@@ -36,10 +38,9 @@ impl HeaderRules {
 
     /// Whether the sinks receive this signature header with the hooks of `tenant`.
     pub(super) fn forwards_signature(&self, tenant: Option<&str>, name: &str) -> bool {
-        let is_withheld = |it: &SignatureHeaders| it.withholds_from(&self.forwarding, tenant, name);
         self.forwarding.allows(name)
             && !self.is_discarded(name)
-            && !self.signatures.as_deref().is_some_and(is_withheld)
+            && !is_withheld_signature(name, &self.forwarding, self.signatures.as_deref(), tenant)
     }
 }
 

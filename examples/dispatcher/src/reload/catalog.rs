@@ -266,7 +266,7 @@ impl Catalog {
 
     /// Sorted.
     pub(super) fn broken(&self) -> Vec<Broken> {
-        let withheld = self.withheld.iter().map(|name| ConfigKey::tenant(name));
+        let withheld = self.withheld.iter().map(ConfigKey::tenant);
         let stored = self.broken.union(&self.awaiting_sinks).cloned();
         BTreeSet::from_iter(stored.chain(withheld))
             .iter()

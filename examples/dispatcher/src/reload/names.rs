@@ -11,9 +11,8 @@ use std::collections::BTreeSet;
 
 use dispatch_api::routes::RouteTable;
 
+use super::Live;
 use super::catalog::Catalog;
-use super::feed::Writer;
-use super::{ChangeError, Live};
 use crate::config::Definitions;
 use crate::model::{ErasureStage, SinkNames as _};
 use crate::routing::{BacklogMove, MoveOutcome, RouterState};
@@ -21,17 +20,6 @@ use crate::store::{Store, StoreError};
 
 /// The most pending deliveries of one sink that a preview counts.
 const MAX_COUNTED: i64 = 10_000;
-
-/// A name that only [`IfDeleted::Reuse`] can bring back.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the tenant `{0}` was deleted, but its tokens, its senders' retries, its idempotency keys, and the \
-     queues and claim-check folders that are named after it would pass to a new tenant with this name: \
-     choose another name; to undo the deletion, or if none of those remain, run \
-     `dispatcher tenants set {0} --reuse FILE` (`?reuse=true` in the API), without FILE if the \
-     configuration file or a source defines the tenant"
-)]
-pub(crate) struct DeletedName(pub(super) String);
 
 /// What a write does if its tenant was deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,39 +91,6 @@ impl Live {
         self.router().refresh_if_changed().await?;
         let vacant = Vacant::among([tenant], &self.catalog(), self.router().state);
         Ok(!vacant.deleted(&self.0.store).await?.is_empty())
-    }
-
-    /// The right to write a definition of this tenant, unless it was deleted.
-    pub(super) async fn writer_for(&self, tenant: &str) -> Result<Writer<'_>, ChangeError> {
-        let writer = self.writer().await?;
-        match self.is_deleted(tenant).await? {
-            true => Err(DeletedName(tenant.to_owned()).into()),
-            false => Ok(writer),
-        }
-    }
-
-    /// The same for a write that may reuse the name. Fails while the inbox may have hooks of the
-    /// deleted tenant, which would become those of the new one.
-    pub(super) async fn writer_for_reuse(&self, tenant: &str) -> Result<Writer<'_>, StoreError> {
-        let writer = self.writer().await?;
-        let Some(cluster) = self.0.store.backend().cluster() else {
-            return Ok(writer);
-        };
-        if !self.is_deleted(tenant).await? {
-            return Ok(writer);
-        }
-
-        // The wait takes seconds, in which the node must follow the other tenants' changes.
-        drop(writer);
-        if !cluster.await_enqueued(tenant).await? {
-            let cause = format!(
-                "cannot reuse the name `{tenant}` yet, because hooks of its previous tenant may still \
-                 be in the inbox: retry when the inbox is drained, and the transactions that have \
-                 called dispatch.enqueue so far have ended"
-            );
-            return Err(StoreError::Conflict(cause.into()));
-        }
-        self.writer().await
     }
 
     /// What the reuse of a name does to the deliveries that are pending under it.

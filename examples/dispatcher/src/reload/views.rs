@@ -187,3 +187,14 @@ pub(crate) struct Broken {
     pub(crate) source: Option<String>,
     pub(crate) error: String,
 }
+
+/// A name that only an explicit reuse can bring back.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the tenant `{0}` was deleted, but its tokens, its senders' retries, its idempotency keys, and the \
+     queues and claim-check folders that are named after it would pass to a new tenant with this name: \
+     choose another name; to undo the deletion, or if none of those remain, run \
+     `dispatcher tenants set {0} --reuse FILE` (`?reuse=true` in the API), without FILE if the \
+     configuration file or a source defines the tenant"
+)]
+pub(crate) struct DeletedName(pub(super) String);
