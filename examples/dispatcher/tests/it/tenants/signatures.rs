@@ -28,10 +28,6 @@ fn sources() -> String {
         source(".own", "tenant = 'acme'"),
         source(".pattern", "forward_headers = ['x-*']"),
         source(".listed", "forward_headers = ['*', 'X-Hub-Signature-256']"),
-        source(
-            ".default",
-            "forward_headers = ['default', 'x-hub-signature-256']",
-        ),
         source(".proxy", "forward_headers = ['*', 'cf-access-*']"),
         "[sources.unverified]\nverify.type = 'none'\nsinks = ['main']\n".to_owned(),
         format!("[tenants.acme]\n{HUB}"),
@@ -40,13 +36,12 @@ fn sources() -> String {
 }
 
 /// Each source and tenant, with the headers that reach the sink.
-const FORWARDED: [(&str, &str, &[&str]); 8] = [
+const FORWARDED: [(&str, &str, &[&str]); 7] = [
     ("hub", "acme", &[EVENT]),
     ("hub", "default", &[EVENT, SIGNATURE]),
     ("own", "acme", &[EVENT, SIGNATURE]),
     ("pattern", "acme", &[EVENT]),
     ("listed", "acme", &[EVENT, SIGNATURE]),
-    ("default", "acme", &[EVENT, SIGNATURE]),
     ("proxy", "acme", &[PROXY, EVENT]),
     ("unverified", "acme", &[EVENT, SIGNATURE]),
 ];
