@@ -12,7 +12,6 @@ import hashlib
 import json
 import os
 import sys
-import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -20,7 +19,6 @@ from pathlib import Path
 from typing import Any, Protocol, Self
 
 import boto3
-import tomli_w
 from scenarios.harness.checks import poll, require
 from scenarios.harness.destination import http_sink, sqs_sink
 from scenarios.harness.node import Config, Node
@@ -213,15 +211,12 @@ class Rig:
         await self.wait_for_delivery(hook_id)
 
     async def backfill(self, recipe: str, body: bytes) -> None:
-        config = tomllib.loads((self.bed.directory / "node.toml").read_text())
-        del config["store"], config["claim_check"]
-        file = self.bed.directory / f"{recipe}-backfill.toml"
-        file.write_text(tomli_w.dumps(config))
-        hooks = file.with_suffix(".jsonl")
+        file = self.bed.directory / "node.toml"
+        hooks = self.bed.directory / f"{recipe}-backfill.jsonl"
         hooks.write_text(json.dumps({"source_id": recipe, "body": body.decode()}))
         send = [str(self.bed.dispatcher), "send", f"-c={file}", f"--input={hooks}"]
         process = await start_process(
-            self.bed, file.stem, *send, env=self.aws.environment
+            self.bed, hooks.stem, *send, env=self.aws.environment
         )
         require(await process.wait() == 0, f"the backfill of {recipe} failed")
 

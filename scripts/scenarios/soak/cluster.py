@@ -54,12 +54,12 @@ class Cluster:
             node = await Node.start(self._bed, self._config(), f"node-{index}")
             self.nodes.append(node)
 
-    async def start_on_copy(self, url: str) -> Node:
+    async def start_on_copy(self, url: str, tenants: set[str]) -> Node:
         """Starts a node that contacts no destination and expires no hook."""
         config = self._config()
         config["store"] |= {"url": url, "keep": "12h"}
         config["sinks"] = {name: {"kind": "log"} for name in config["sinks"]}
-        config["sources"]["managed"]["trust_url_tenant"] = True
+        config["tenants"] = {tenant: {} for tenant in tenants}
         return await Node.start(self._bed, config, "restored")
 
     async def set_signing_secrets(self, *values: str) -> None:

@@ -77,7 +77,7 @@ async def back_up(rig: Rig) -> None:
             async with cluster.database.restored_backup() as url:
                 horizon = time.monotonic() - rig.plan.keep + CLOCK_MARGIN
                 retained = [hook for hook in recent if hook.sent_at > horizon]
-                node = await cluster.start_on_copy(url)
+                node = await cluster.start_on_copy(url, {it.tenant for it in recent})
                 try:
                     await _check_bodies(node, pending + retained)
                     await _check_keys(rig, node, pending + recent)
