@@ -93,7 +93,8 @@ def check_message(name, message, hook, fifo):
     system = message.get("Attributes", {})
     if fifo:
         check(f"{name}: group", system.get("MessageGroupId") == f"{tenant or ''}/{hook['source_id']}")
-        check(f"{name}: deduplication id", system.get("MessageDeduplicationId") == body["id"])
+        unmarked, _, mark = system.get("MessageDeduplicationId", "").partition(":sink:")
+        check(f"{name}: deduplication id", (unmarked, bool(mark)) == (body["id"], bool(tenant)))
     else:
         check(f"{name}: no group", "MessageGroupId" not in system)
         check(f"{name}: no deduplication id", "MessageDeduplicationId" not in system)

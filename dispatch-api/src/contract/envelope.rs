@@ -281,13 +281,11 @@ impl Envelope {
 
     /// Sets the tenant.
     ///
-    /// **To deliver one event to several tenants, give each an envelope with its own id.** With a
-    /// [`Dispatcher`](crate::dispatch::Dispatcher) or a direct `deliver`, a queue that the tenants
-    /// share can drop the copies of one id as duplicates, and still confirm them.
-    ///
-    /// With a [`Sender`](crate::Sender), the queue stores each tenant's copy. The copies can still
-    /// share their [idempotency key](Self::idempotency_key), so consumers must deduplicate by tenant
-    /// too.
+    /// If you give one envelope to several tenants, a [`Sender`](crate::Sender), a
+    /// [`Dispatcher`](crate::dispatch::Dispatcher) and [the routes](crate::routes::TenantRoutes)
+    /// make a shared queue store each tenant's copy. A bare [`Sink::deliver`](crate::Sink::deliver)
+    /// does not. The copies can share their [idempotency key](Self::idempotency_key), so consumers
+    /// must deduplicate by tenant too.
     #[must_use]
     pub fn with_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.fields_mut().tenant_id = Some(tenant_id.into());

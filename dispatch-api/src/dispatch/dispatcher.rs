@@ -215,6 +215,7 @@ impl<O: Outbox> Dispatcher<O> {
             settings: self.settings.clone(),
             stop: stop.clone(),
             leased_until,
+            has_unique_ids: self.outbox.has_unique_ids(),
         };
 
         let mut driver = Driver::new(&*self.outbox, &self.routes, &self.controls, environment);

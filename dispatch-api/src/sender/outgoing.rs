@@ -186,11 +186,8 @@ impl Outgoing {
             *id = Fingerprint::of([tenant.as_bytes(), id.as_bytes()]).to_hex();
         }
         let mut ctx = DeliveryContext::attempt(NonZeroU32::MIN).with_additions(additions);
-
-        // The caller may send one envelope to several tenants that share a queue or a stream.
         if has_callers_id && !ctx.has_deduplication_id() {
-            let tenant = envelope.tenant_id();
-            ctx.sink_mark = tenant.map(|it| Fingerprint::of([it.as_bytes()]));
+            ctx = ctx.marked_for_tenant(&envelope);
         }
         (envelope, ctx)
     }

@@ -126,7 +126,8 @@ impl Publish for NatsPublisher {
         }
         check_header("Nats-Msg-Id", &message_id)?;
         if self.duplicate_window != Some(Duration::ZERO) {
-            headers.push(NATS_MESSAGE_ID, &message_id);
+            // A stream deduplicates across all of its subjects.
+            headers.push(NATS_MESSAGE_ID, &[&*message_id, &subject].join(" "));
         }
 
         let record = Outgoing {

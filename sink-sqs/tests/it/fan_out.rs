@@ -46,17 +46,17 @@ async fn a_fifo_queue_stores_the_copy_of_each_sink_however_its_host_is_written()
 }
 
 #[tokio::test]
-async fn sinks_on_different_fifo_queues_send_the_hooks_id() {
+async fn sinks_on_different_fifo_queues_send_the_same_ids() {
     let server = SqsServer::start().await.unwrap();
     let first = create_fifo(&server, "first.fifo").await;
     let second = create_fifo(&server, "second.fifo").await;
     deliver(&server, [&first, &second]).await;
-    let expected: Vec<_> = ten().iter().map(|hook| hook.id().to_string()).collect();
-    for queue in ["first.fifo", "second.fifo"] {
+    let [first, second] = ["first.fifo", "second.fifo"].map(|queue| {
         let stored = server.messages(queue).unwrap().into_iter();
-        let ids: Vec<_> = stored
-            .filter_map(|message| message.deduplication_id)
-            .collect();
-        assert_eq!(ids, expected);
+        Vec::from_iter(stored.filter_map(|message| message.deduplication_id))
+    });
+    assert_eq!((first.len(), &first), (10, &second));
+    for (id, hook) in first.iter().zip(ten()) {
+        assert!(id.starts_with(&hook.id().to_string()), "{id}");
     }
 }

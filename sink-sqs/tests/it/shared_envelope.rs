@@ -1,8 +1,9 @@
-//! One envelope that a `Sender` sends to several tenants of one FIFO queue.
+//! One envelope that goes to several tenants of one FIFO queue.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use dispatch_api::dispatch::{DispatchSettings, Dispatcher, MemoryOutbox, Stop};
 use dispatch_api::message::{EnvelopeId, Message};
 use dispatch_api::plugin::{BuiltSink, HostServices};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
@@ -15,6 +16,7 @@ use sink_testkit::sqs::{Fault, SqsServer};
 use crate::bench::{FIFO_QUEUE, config, ctx, sink};
 use crate::by_name;
 use crate::consuming::{make, options};
+use crate::wait::until;
 
 const THREE_TENANTS: &[Option<&str>] = &[Some("acme"), Some("globex"), Some("initech")];
 
@@ -125,6 +127,35 @@ async fn one_envelope_is_stored_once_for_each_tenant_and_sink() {
     }
 
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[tokio::test]
+async fn a_dispatcher_and_the_routes_store_one_envelope_once_for_each_tenant() {
+    for (tenants, copies) in INPUTS {
+        for is_direct in [true, false] {
+            let (server, services) = (SqsServer::start().await.unwrap(), HostServices::new());
+            let sink = by_name::sink(&make(&server, FIFO_QUEUE).await, json!({}), &services);
+            let routes = Arc::new(TenantRoutes::new(by_name::table(sink)));
+            let outbox = Arc::new(MemoryOutbox::new());
+
+            for tenant in tenants {
+                let hook = tenant.map_or_else(event, |it| event().with_tenant(it));
+                match is_direct {
+                    true => drop(routes.deliver(&hook).await.unwrap()),
+                    false => outbox.push(&hook, routes.route(&hook).unwrap().sinks),
+                }
+            }
+            let settings = DispatchSettings::default();
+            let dispatcher = Dispatcher::new(Arc::clone(&outbox), routes, services, settings);
+            tokio::select! {
+                _ = dispatcher.run(Stop::new()) => unreachable!(),
+                () = until("the outbox is empty", async || outbox.is_empty()) => {}
+            }
+
+            let stored = server.messages(FIFO_QUEUE).unwrap().len();
+            assert_eq!(stored, copies, "{tenants:?}, direct: {is_direct}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -188,6 +188,14 @@ pub trait Fixture: Send + Sync {
         Ok(false)
     }
 
+    /// Returns the options of a sink that delivers to another address within this destination, such
+    /// as a second subject of one stream. [`Fixture::stored`] must return the messages of both.
+    ///
+    /// Implement it if the broker deduplicates across such addresses. Default: `None`.
+    fn sibling(&self, _destination: &Destination) -> Option<Value> {
+        None
+    }
+
     /// Returns the options of a sink whose credentials are not allowed to deliver to this
     /// destination. Required for [`Capability::Forbidden`](super::Capability::Forbidden).
     fn forbidden(&self, _destination: &Destination) -> Option<Value> {

@@ -59,7 +59,7 @@ pub struct DeliveryContext {
     origin: Option<Arc<Origin>>,
     redelivery: Option<Arc<Redelivery>>,
     /// Distinguishes the copy for this sink or tenant within a deduplication scope.
-    pub(crate) sink_mark: Option<Fingerprint>,
+    pub(super) sink_mark: Option<Fingerprint>,
     deadline: Option<Instant>,
     direct: bool,
     ordering_key: Option<Arc<str>>,
@@ -378,9 +378,9 @@ impl DeliveryContext {
     ///
     /// For a sink with a [scope](crate::plugin::Guarantees::dedup_scope), a dispatcher appends
     /// `:sink:` and 16 hex digits if another sink of the hook's route has the same scope, or if the
-    /// delivery has moved from another destination. A [`Sender`](crate::Sender) also appends such a
-    /// suffix to the id of a caller's envelope that has a tenant. An id with this suffix has at most
-    /// 128 characters.
+    /// delivery has moved from another destination. The routes and both engines also append such a
+    /// suffix for a [tenant](Envelope::with_tenant), unless they know that no other tenant has the
+    /// id. An id with this suffix has at most 128 characters.
     #[must_use]
     pub fn deduplication_id(&self, id: EnvelopeId) -> String {
         let (replay_id, redelivery) = (self.replay_id(), self.redelivery());
@@ -388,6 +388,21 @@ impl DeliveryContext {
         let own = own.and_then(|additions| additions.deduplication_id.clone());
         let id = own.unwrap_or_else(|| id.to_string());
         deduplication_id(id, replay_id, redelivery, self.sink_mark)
+    }
+
+    /// Makes the deduplication id specific to the hook's tenant, because a caller may give one
+    /// envelope to several tenants that share a queue or a stream.
+    pub(crate) fn marked_for_tenant(self, hook: &Envelope) -> Self {
+        self.marked(hook.tenant_id().map(|it| Fingerprint::of([it.as_bytes()])))
+    }
+
+    /// Adds to what distinguishes this copy of a hook from others with its id.
+    pub(crate) fn marked(mut self, mark: Option<Fingerprint>) -> Self {
+        self.sink_mark = match (self.sink_mark, mark) {
+            (Some(earlier), Some(mark)) => Some(Fingerprint::of([&earlier.0[..], &mark.0[..]])),
+            (earlier, mark) => earlier.or(mark),
+        };
+        self
     }
 
     /// Returns the time by which the sink must return.

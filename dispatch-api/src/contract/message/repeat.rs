@@ -22,7 +22,7 @@ impl Message<'_> {
     /// credentials unless you list them with [`DeliveryContext::with_forward_headers`].
     ///
     /// If the messages of several tenants can [share an id](Envelope::with_tenant), forward their
-    /// envelopes with a [`Sender`](crate::Sender).
+    /// envelopes with a [`Sender`](crate::Sender), and not with a bare sink.
     ///
     /// # Errors
     ///

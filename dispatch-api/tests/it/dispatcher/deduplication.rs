@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use dispatch_api::dispatch::{MemoryOutbox, UNROUTED};
-use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, Message};
+use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, EnvelopeId, Message};
 use dispatch_api::plugin::{BuiltSink, DrainReport, Fingerprint, Guarantees};
 use dispatch_api::routes::{NamedSink, RouteChange};
 use dispatch_api::{DeliveryContext, Envelope, Sink};
@@ -17,6 +17,10 @@ use crate::support::{SECOND, SinkResult, built_from, busy, hook, settings, start
 const A_1: &str = ":sink:0e9c3156ac694b08";
 const B_2: &str = ":sink:ce37b5cd602ac27c";
 const C_2: &str = ":sink:d564132771a4ef8b";
+/// The same with a tenant, which an outbox without unique ids adds.
+const ACME_A_1: &str = ":sink:1";
+const ACME_B_2: &str = ":sink:2";
+const GLOBEX: &str = ":sink:3";
 
 /// A sink that fails each first attempt, and records the suffix of every deduplication id.
 #[derive(Debug)]
@@ -78,6 +82,11 @@ impl Suffixes {
     }
 }
 
+/// A hook whose deduplication id has no suffix for a tenant.
+fn untenanted(number: u64) -> Envelope {
+    Envelope::new(EnvelopeId::v7(number, &[0; 10]), "github", 0, "{}")
+}
+
 /// Returns each suffix twice, once per attempt, in sorted order.
 fn twice<const N: usize>(suffixes: [&str; N]) -> Vec<&str> {
     let mut all = suffixes.repeat(2);
@@ -96,7 +105,7 @@ async fn only_sinks_that_share_a_scope_get_a_suffix_which_every_attempt_repeats(
         let seen = Suffixes::default();
         let sinks = [seen.sink("a", "1", first), seen.sink("b", "2", second)];
         let running = start(MemoryOutbox::new(), settings(), table(sinks));
-        running.outbox.push(&hook(1, "acme"), ["a", "b"]);
+        running.outbox.push(&untenanted(1), ["a", "b"]);
         assert_eq!(seen.sorted().await, twice(expected));
     }
 }
@@ -109,7 +118,10 @@ async fn a_template_has_the_scope_of_the_tenants_instance() {
     let template = NamedSink::per_tenant("b", key, build).with_destination("2");
     let sinks = [seen.sink("a", "1", Some("acme")), template];
     let running = start(MemoryOutbox::new(), settings(), table(sinks));
-    for (number, tenant, expected) in [(1, "acme", [A_1, B_2]), (2, "globex", ["", ""])] {
+    for (number, tenant, expected) in [
+        (1, "acme", [ACME_A_1, ACME_B_2]),
+        (2, "globex", [GLOBEX, GLOBEX]),
+    ] {
         running.outbox.push(&hook(number, tenant), ["a", "b"]);
         assert_eq!(seen.sorted().await, twice(expected));
     }
@@ -147,8 +159,8 @@ async fn a_move_at_claim_time_adds_a_suffix_unless_it_is_a_rename_or_the_first_r
         sleep(SECOND).await;
         let after = table([seen.sink("c", "2", Some("q"))]);
         drop(running.routes.apply(&RouteChange::set(after)));
-        running.outbox.push(&hook(1, "acme"), [stored_for]);
-        running.outbox.push(&hook(2, "acme"), ["c"]);
+        running.outbox.push(&untenanted(1), [stored_for]);
+        running.outbox.push(&untenanted(2), ["c"]);
         assert_eq!(seen.sorted().await, twice([expected, ""]), "{stored_for}");
     }
 }

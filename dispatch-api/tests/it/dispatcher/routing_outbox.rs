@@ -45,6 +45,10 @@ impl OneShotOutbox {
 impl Outbox for OneShotOutbox {
     type Key = u64;
 
+    fn has_unique_ids(&self) -> bool {
+        true
+    }
+
     async fn claim(&self, claim: &mut Claim<u64>) -> Result<(), OutboxError> {
         if self.moves_backlogs {
             claim.set_moves_backlogs();

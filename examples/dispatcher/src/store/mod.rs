@@ -177,6 +177,12 @@ impl Outbox for Store {
         true
     }
 
+    // `keep` rejects another tenant's id. The outbox of `send` makes no such promise, because
+    // separate runs do not share a store.
+    fn has_unique_ids(&self) -> bool {
+        true
+    }
+
     fn leased_until(&self) -> Option<Instant> {
         self.backend().cluster()?.leased_until()
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use dispatch_api::consume::Source;
 use dispatch_api::plugin::HostServices;
 use serde_json::{Value, json};
@@ -74,8 +73,11 @@ impl StreamFixture {
 
     async fn create_with(&self, name: &str, mut more: Value) -> Result<Destination, FixtureError> {
         more["duplicate_window"] = json!(DUPLICATE_WINDOW.as_nanos() as u64);
+        let stream = self.server.destination(name);
         if self.has_template {
-            more["subjects"] = json!([format!("{}.>", self.server.destination(name).name())]);
+            more["subjects"] = json!([format!("{}.>", stream.name())]);
+        } else if self.profile.plugin.is_some() {
+            more["subjects"] = json!([stream.name(), format!("{}.sibling", stream.name())]);
         }
         if self.profile.mode == WORK_QUEUE {
             more["retention"] = "workqueue".into();
@@ -113,7 +115,7 @@ impl StreamFixture {
         let mut stored = StoredMessage::new(raw.payload);
         for (name, value) in raw.headers {
             match &*name {
-                "Nats-Msg-Id" => stored.dedup_id = Some(text(&value)),
+                "Nats-Msg-Id" => stored.dedup_id = Some(without_subject(&value)),
                 _ => stored.attributes.push((name, value)),
             }
         }
@@ -127,6 +129,11 @@ impl StreamFixture {
 
 fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
+}
+
+/// Returns the deduplication id in the value of `Nats-Msg-Id`.
+pub(crate) fn without_subject(value: &[u8]) -> String {
+    text(value).rsplit_once(' ').unwrap().0.to_owned()
 }
 
 /// Returns the key `tenant/source` for a templated subject, or `None` for a constant subject.
@@ -189,6 +196,12 @@ impl Fixture for StreamFixture {
 
     fn options(&self, destination: &Destination) -> Value {
         self.options_of(destination, "harbor", SECRET)
+    }
+
+    fn sibling(&self, destination: &Destination) -> Option<Value> {
+        let mut options = self.options(destination);
+        options["subject"] = format!("{}.sibling", destination.name()).into();
+        Some(options)
     }
 
     fn forbidden(&self, destination: &Destination) -> Option<Value> {
@@ -290,7 +303,13 @@ impl Fixture for StreamFixture {
             if let Some(replay) = message.attribute("ankusa_replay_id") {
                 id = format!("{id}:replay:{replay}");
             }
-            bytes += line("Nats-Msg-Id", Bytes::from(id).as_ref());
+            let (subject, _) = message
+                .provider_id
+                .as_ref()
+                .unwrap()
+                .split_once('/')
+                .unwrap();
+            bytes += line("Nats-Msg-Id", format!("{id} {subject}").as_bytes());
         }
         bytes
     }

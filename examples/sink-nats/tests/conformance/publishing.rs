@@ -8,7 +8,7 @@ use dispatch_api::Outcome::{self, NotStored, Unknown};
 use serde_json::json;
 use sink_testkit::conformance::{Fault, FrameReader, Garbage, ProxyRequest, Wire};
 
-use crate::fixture::key_of;
+use crate::fixture::{key_of, without_subject};
 use crate::live::wire::{Frame, Session, read_frame};
 
 /// A stream error: the sink's code for it, the server's error number, and the server's description.
@@ -108,7 +108,7 @@ impl Wire for Publishing {
         request.key = self.0.key(frame.word(2));
         request.seen.bytes = frame.size();
         request.seen.signed_by = self.0.user.clone();
-        request.seen.dedup_ids = vec![id.map(|(_, id)| String::from_utf8_lossy(id).into_owned())];
+        request.seen.dedup_ids = vec![id.map(|(_, id)| without_subject(id))];
         request.seen.keys = vec![key_of(subject)];
         Some(request)
     }

@@ -148,7 +148,12 @@ async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io
                 let headers = frame.headers();
                 let id = headers.iter().find(|(name, _)| name == "Nats-Msg-Id");
                 let id = String::from_utf8(id.unwrap().1.to_vec()).unwrap();
-                shared.published.lock().unwrap().push((number, id));
+                let id = id.strip_suffix(&format!(" {}", frame.word(1))).unwrap();
+                shared
+                    .published
+                    .lock()
+                    .unwrap()
+                    .push((number, id.to_owned()));
                 let error = shared.error.lock().unwrap().take();
                 match error {
                     Some(text) => format!("-ERR '{text}'\r\n"),

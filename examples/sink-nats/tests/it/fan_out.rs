@@ -1,5 +1,6 @@
 //! Tests the copies of one envelope, for several sinks or tenants, in the same stream.
 
+use dispatch_api::message::Message;
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{Outgoing, Sender};
@@ -71,4 +72,39 @@ async fn a_stream_stores_a_senders_envelope_once_for_each_tenant_and_sink() {
     }
 
     assert_eq!(stored, [3, 3, 6, 1, 1, 2]);
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_forwarded_message_is_stored_once_on_each_subject() {
+    let server = NatsServer::start("");
+    let stream = server.create_stream().await;
+    let registry = Registry::linked().unwrap();
+    let subjects = ["hooks.new", "hooks.checked", "hooks.shipped"];
+
+    for mut hook in [envelope(), envelope().with_tenant("acme")] {
+        for subject in subjects {
+            let options = json!({
+                "servers": [server.address()],
+                "subject": subject,
+                "timeout_ms": 60_000,
+                "connect_timeout_ms": 60_000,
+            });
+            let sender = Sender::from(
+                registry
+                    .build("nats", &options, &HostServices::new())
+                    .unwrap()
+                    .sink,
+            );
+            for _ in 0..2 {
+                sender.send(hook.clone()).await.unwrap();
+            }
+
+            let stored = stream.get_last_raw_message_by_subject(subject).await;
+            let payload = stored.unwrap().payload;
+            let received = Message::decode(&payload).unwrap();
+            hook = received.to_delivery(hook.body().clone()).unwrap().0;
+        }
+        assert_eq!(stream.purge().await.unwrap().purged, 3);
+    }
 }

@@ -28,7 +28,8 @@ fn assert_published_in_order(server: &FakeServer, hooks: &[Envelope]) {
     let published = server.published();
     assert_eq!(published.len(), hooks.len());
     for (position, ((_, id), hook)) in published.iter().zip(hooks).enumerate() {
-        assert_eq!(*id, hook.id().to_string(), "position {position}");
+        let hook = hook.id().to_string();
+        assert!(id.starts_with(&hook), "position {position}: {id}");
     }
 }
 
@@ -128,6 +129,7 @@ async fn a_backlog_is_stored_in_order_at_20_ms_of_latency() {
     for (sequence, hook) in (1..).zip(&hooks) {
         let message = stream.get_raw_message(sequence).await.unwrap();
         let id = message.headers.get("Nats-Msg-Id").unwrap();
-        assert_eq!(id.as_str(), hook.id().to_string(), "sequence {sequence}");
+        let (id, hook) = (id.as_str(), hook.id().to_string());
+        assert!(id.starts_with(&hook), "sequence {sequence}: {id}");
     }
 }

@@ -30,6 +30,10 @@ pub(super) const CASES: &[Case] = &[
          deduplicates needs `Guarantees::dedup_scope` to keep both copies"
     ),
     case!(
+        each_destination_stores_its_copy,
+        "two sinks with different destinations never suppress each other's messages"
+    ),
+    case!(
         the_receipt_of_a_repeat_names_the_first,
         "the receipt of a duplicate identifies the message that was stored first"
     )
@@ -169,6 +173,22 @@ async fn each_sink_of_a_route_stores_its_copy(context: &Context<'_>) -> Checked 
     let backlog = Backlog::fan_out(envelope.source_id(), sinks);
     backlog.push(&[envelope]);
     producer.wait_for(2).await.map(drop)
+}
+
+async fn each_destination_stores_its_copy(context: &Context<'_>) -> Checked {
+    let envelope = context.envelope();
+    for _ in 0..2 {
+        let producer = context.producer().await?;
+        producer.deliver_ok(&envelope).await?;
+        producer.wait_for(1).await?;
+
+        if let Some(options) = context.fixture.sibling(&producer.destination) {
+            let sibling = producer.with_options(&options)?;
+            sibling.deliver_ok(&envelope).await?;
+            producer.wait_for(2).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Delivers each envelope through the producer at its index, concurrently.

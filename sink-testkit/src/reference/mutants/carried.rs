@@ -443,6 +443,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
+        "deduplicates across destinations",
+        "each_destination_stores_its_copy",
+        "read back: expected 1 messages; observed 0 messages",
+        Seam::Deliver(|call| {
+            let id = call.ctx.deduplication_id(call.envelope.id());
+            deliver_if(call.parts.host.is_new(id), call)
+        }),
+    ),
+    Mutant::new(
         "invents an id for the receipt of a duplicate",
         "the_receipt_of_a_repeat_names_the_first",
         "the id in the receipt of the duplicate",

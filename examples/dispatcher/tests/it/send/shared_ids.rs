@@ -97,3 +97,17 @@ async fn an_id_of_an_earlier_run_is_rejected_and_the_corrected_line_is_delivered
 
     assert_eq!(stored_bodies(&server, QUEUE), ["first", "second"]);
 }
+
+#[tokio::test]
+async fn separate_runs_store_one_id_once_for_each_tenant() {
+    let server = server_with(&[QUEUE]).await;
+    let workplace = Workplace::new(&one_queue(&server.queue_url(QUEUE)));
+
+    for tenant in ["acme", "globex", "acme"] {
+        let input = line(Some(tenant), Some(ID), tenant);
+        let ran = workplace.send(&input, &[]).await;
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+    }
+
+    assert_eq!(stored_bodies(&server, QUEUE), ["acme", "globex"]);
+}
