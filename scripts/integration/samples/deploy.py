@@ -70,9 +70,7 @@ def require_success(command: Command, variables: dict[str, str] | None = None) -
     """A warning is a failure too."""
     result = run(command, variables)
     failure = f"{command} exited with status {result.returncode}: {result.stdout}{result.stderr}"
-    # This warning comes from `aws_environment`, and not from a sample.
-    stderr = re.sub(r".*AWS_ENDPOINT_URL is ignored.*\n", "", result.stderr)
-    require(result.returncode == 0 and not stderr, failure)
+    require(result.returncode == 0 and not result.stderr, failure)
 
 
 def replace(text: str, replacements: dict[str, str]) -> str:

@@ -72,7 +72,7 @@ fn services_of(config: &SdkConfig) -> HostServices {
         "AWS_REGION" | "AWS_DEFAULT_REGION" => config.region().map(ToString::to_string),
         "AWS_USE_FIPS_ENDPOINT" => config.use_fips().map(|it| it.to_string()),
         "AWS_USE_DUALSTACK_ENDPOINT" => config.use_dual_stack().map(|it| it.to_string()),
-        "AWS_ENDPOINT_URL" | "AWS_ENDPOINT_URL_SQS" => None,
+        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS" => Some("true".to_owned()),
         _ => std::env::var(name).ok(),
     })
 }

@@ -1,20 +1,14 @@
 //! Chooses the endpoint and the region from the options, the queue's URL and the environment.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
-
 use dispatch_api::plugin::{HostServices, Problems, Server, read_options};
 use serde_json::Value;
 use url::Url;
 
+use super::configured::{Configured, Setting};
 use super::queue_url::{QueueUrl, aws_region, is_region, origin, parse_endpoint};
 use super::{SinkOptions, http, parsed, present};
 use crate::host_identity::host_region;
 use crate::region::{EndpointVariant, regional_endpoint};
-
-const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL_SQS";
-/// Read only to warn that it is ignored: users set it for their claim-check store alone.
-const GENERAL_VARIABLE: &str = "AWS_ENDPOINT_URL";
 
 /// The options that locate a queue.
 pub(super) struct Location<'a> {
@@ -24,20 +18,21 @@ pub(super) struct Location<'a> {
     pub(super) queue: Option<&'a QueueUrl>,
     pub(super) endpoint: Option<&'a str>,
     pub(super) region: Option<&'a str>,
+    pub(super) profile: Option<&'a str>,
 }
 
 /// The resolved endpoint and region.
 pub(super) struct Target<'a> {
     pub(super) endpoint: Url,
     pub(super) region: String,
-    /// The option or variable that determined the endpoint.
-    set_by: &'a str,
+    /// The option that determined the endpoint. `None` if the host's operator has chosen it.
+    set_by: Option<&'a str>,
 }
 
 impl Target<'_> {
     /// Whether the endpoint belongs to AWS, or the host's operator has chosen it.
     fn is_trusted(&self) -> bool {
-        aws_region(&self.endpoint).is_some() || self.set_by == ENDPOINT_VARIABLE
+        aws_region(&self.endpoint).is_some() || self.set_by.is_none()
     }
 }
 
@@ -46,8 +41,8 @@ impl<'a> Location<'a> {
     ///
     /// 1. The option `endpoint`.
     /// 2. The origin of the queue's URL, if the user gave a URL and not an ARN or a name.
-    /// 3. `AWS_ENDPOINT_URL_SQS`.
-    /// 4. The AWS endpoint of the region.
+    /// 3. The [setting](Configured) for SQS alone.
+    /// 4. The AWS endpoint of the region, unless a setting for all services names another server.
     ///
     /// The caller must check `problems` even if the result is `Some`.
     pub(super) fn resolve(
@@ -55,30 +50,36 @@ impl<'a> Location<'a> {
         services: &HostServices,
         problems: &mut Problems,
     ) -> Option<Target<'a>> {
-        let variable = services
-            .env(ENDPOINT_VARIABLE)
-            .filter(|_| self.queue.is_none_or(QueueUrl::is_from_arn));
-        let (set_by, endpoint) = match (self.endpoint, variable) {
-            (Some(text), _) => ("endpoint", problems.ok_at("endpoint", self.parse(text))),
-            (None, Some(text)) => {
-                let parsed = parse_endpoint(&text)
-                    .map_err(|why| format!("invalid {ENDPOINT_VARIABLE}: {why}"));
-                (ENDPOINT_VARIABLE, problems.ok_at("endpoint", parsed))
+        let written_url = self.queue.filter(|queue| !queue.is_from_arn());
+        let configured = match (self.endpoint, written_url) {
+            (None, None) => Configured::read(self.profile, services),
+            _ => Configured::default(),
+        };
+        let (set_by, endpoint) = match (self.endpoint, &configured.for_sqs) {
+            (Some(text), _) => (
+                Some("endpoint"),
+                problems.ok_at("endpoint", self.parse(text)),
+            ),
+            (None, Some(Setting { name, value })) => {
+                let parsed = parse_endpoint(value).map_err(|why| format!("invalid {name}: {why}"));
+                (None, problems.ok_at("endpoint", parsed))
             }
-            (None, None) => (self.queue_key, None),
+            (None, None) => (Some(self.queue_key), None),
         };
         let region = self.region(endpoint.as_ref(), services, problems)?;
 
-        let written_url = self.queue.filter(|queue| !queue.is_from_arn());
         let endpoint = endpoint
             .or_else(|| written_url.map(QueueUrl::url).map(origin))
             .or_else(|| regional_endpoint(&region, EndpointVariant::from_environment(services)))
             .ok_or("missing: this region's endpoint is unknown; set it, or use the queue's URL");
         let endpoint = problems.ok_at("endpoint", endpoint)?;
 
-        // An explicit endpoint needs no warning, because the SDKs also prefer it to the variables.
-        if self.endpoint.is_none() && problems.is_empty() {
-            warn_of_ignored_variable(&endpoint, services);
+        if let Some(name) = configured.contradicting(&endpoint) {
+            let text = format!(
+                "missing: {name} names another server than AWS, which may or may not be meant for \
+                 SQS: set this option or AWS_ENDPOINT_URL_SQS, or use the queue's URL"
+            );
+            problems.add("endpoint", text);
         }
         Some(Target {
             endpoint,
@@ -136,39 +137,10 @@ impl<'a> Location<'a> {
     }
 }
 
-/// Warns if an AWS SDK would follow a variable to another server than `endpoint`.
-fn warn_of_ignored_variable(endpoint: &Url, services: &HostServices) {
-    let read = |name: &'static str| Some((name, services.env(name)?));
-    let Some((name, value)) = read(ENDPOINT_VARIABLE).or_else(|| read(GENERAL_VARIABLE)) else {
-        return;
-    };
-    if Url::parse(&value).is_ok_and(|url| url.origin() == endpoint.origin()) {
-        return;
-    }
-
-    // Record the value as reported only if logging is enabled. A program may validate its options
-    // before it starts to log, and that must not suppress the later warning.
-    if tracing::enabled!(tracing::Level::WARN) && !is_first_report(value) {
-        return;
-    }
-    tracing::warn!(
-        "{name} is ignored, and SQS requests go to {endpoint}: to choose the server, set the \
-         option endpoint, or set {ENDPOINT_VARIABLE} and give the queue's ARN"
-    );
-}
-
-/// Records `value`, and returns whether it is new to this process. An application may build a sink
-/// for each tenant, and each would otherwise repeat the warning.
-fn is_first_report(value: String) -> bool {
-    static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
-    reported.insert(value)
-}
-
 /// Checks the endpoint and the proxy of a sink that uses the host application's AWS credentials.
 ///
 /// Its requests carry the session token and a signature that can be replayed, so a restricted sink
-/// may send them only to AWS, to `AWS_ENDPOINT_URL_SQS` and to allowed endpoints.
+/// may send them only to AWS, to the endpoint that the host has set for SQS, and to allowed ones.
 pub(super) fn check_restrictions(
     target: &Target<'_>,
     proxy: Option<&Url>,
@@ -183,7 +155,7 @@ pub(super) fn check_restrictions(
 
     let is_allowed = |url: &Url| restrictions.allows_endpoint(crate::PLUGIN.kind, url.as_str());
     if !target.is_trusted() && !is_allowed(&target.endpoint) {
-        problems.add(target.set_by, PROBLEM);
+        problems.add(target.set_by.unwrap_or_default(), PROBLEM);
     }
     if !proxy.is_none_or(is_allowed) {
         problems.add("http.proxy", PROBLEM);
@@ -201,11 +173,12 @@ pub(crate) fn servers(options: &Value, services: &HostServices) -> Vec<Server> {
         queue: queue.as_ref(),
         endpoint: present(&options.endpoint),
         region: present(&options.region),
+        profile: present(&options.profile),
     };
 
     let target = location.resolve(services, ignored);
     let endpoint = target.filter(|it| !it.is_trusted());
-    let endpoint = endpoint.map(|it| Server::new(it.set_by, it.endpoint.as_str(), 443));
+    let endpoint = endpoint.and_then(|it| Some(Server::new(it.set_by?, it.endpoint.as_str(), 443)));
     let proxy = http(options.http.as_ref(), ignored).proxy;
     let proxy = proxy.map(|url| Server::new("http.proxy", url.as_str(), 443));
     endpoint.into_iter().chain(proxy).collect()
@@ -222,7 +195,7 @@ mod tests {
         let aws = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
         let (own, other) = ("http://127.1:1/0/hooks", "https://other.test");
         let services = HostServices::new().with_environment(|name| {
-            (name == ENDPOINT_VARIABLE).then(|| "http://127.0.0.1:2".to_owned())
+            (name == "AWS_ENDPOINT_URL_SQS").then(|| "http://127.0.0.1:2".to_owned())
         });
         for (queue, mut options, expected) in [
             (aws, json!({}), None),
@@ -249,6 +222,82 @@ mod tests {
             let found = servers(&options, &services).into_iter();
             let found = found.map(|it| format!("{} {} {}", it.option, it.host, it.port));
             assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "{options}");
+        }
+    }
+
+    #[cfg(feature = "default-chain")]
+    #[test]
+    fn a_name_follows_the_settings_for_sqs_alone_and_never_passes_over_a_general_one() {
+        const PROFILES: &str = "[default]\nregion = us-east-1\n\
+            [profile general]\nendpoint_url = http://general.test\n\
+            [profile own]\nendpoint_url = http://general.test\nservices = local\n\
+            [profile other]\nservices = storage\n\
+            [profile off]\nendpoint_url = http://general.test\nignore_configured_endpoint_urls = true\n\
+            [services local]\nsqs =\n  endpoint_url = http://own.test\n\
+            [services storage]\ns3 =\n  endpoint_url = http://s3.test\n";
+        const AWS: &str = "sqs.us-east-1.amazonaws.com";
+        const GENERAL: (&str, &str) = ("AWS_ENDPOINT_URL", "http://canary.test");
+        const OWN: (&str, &str) = ("AWS_ENDPOINT_URL_SQS", "http://variable.test");
+        const IGNORE: (&str, &str) = ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true");
+        let profile = |name| ("AWS_PROFILE", name);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, PROFILES).unwrap();
+        let url = QueueUrl::parse("http://url.test/1/hooks").unwrap();
+        let arn = QueueUrl::parse("arn:aws:sqs:us-east-1:123456789012:hooks").unwrap();
+
+        for (variables, expected) in [
+            (vec![], Ok(AWS)),
+            (vec![OWN, GENERAL, profile("own")], Ok("variable.test")),
+            (vec![GENERAL, profile("own")], Ok("own.test")),
+            (vec![profile("other")], Ok(AWS)),
+            (vec![profile("off")], Ok(AWS)),
+            (vec![GENERAL, IGNORE], Ok(AWS)),
+            (
+                vec![(GENERAL.0, "https://sqs.us-east-1.amazonaws.com")],
+                Ok(AWS),
+            ),
+            (vec![GENERAL], Err("AWS_ENDPOINT_URL names")),
+            (
+                vec![profile("general")],
+                Err("endpoint_url in the AWS profile names"),
+            ),
+        ] {
+            let (what, path) = (format!("{variables:?}"), file.path().display().to_string());
+            let services = HostServices::new().with_environment(move |name| match name {
+                "AWS_CONFIG_FILE" => Some(path.clone()),
+                _ => variables
+                    .iter()
+                    .find(|it| it.0 == name)
+                    .map(|it| it.1.to_owned()),
+            });
+            let resolve = |queue, endpoint| {
+                let location = Location {
+                    queue_key: "queue",
+                    queue,
+                    endpoint,
+                    region: Some("us-east-1"),
+                    profile: None,
+                };
+                let mut problems = Problems::new();
+                let target = location.resolve(&services, &mut problems).unwrap();
+                problems.into_result(target.endpoint.host_str().unwrap().to_owned())
+            };
+
+            for queue in [None, Some(&arn)] {
+                match (resolve(queue, None), expected) {
+                    (Ok(host), Ok(expected)) => assert_eq!(host, expected, "{what}"),
+                    (Err(problems), Err(expected)) => {
+                        let text = problems.to_string();
+                        assert!(
+                            text.contains(expected) && !text.contains("canary"),
+                            "{text}"
+                        );
+                    }
+                    (result, _) => panic!("{what}: {result:?}"),
+                }
+            }
+            assert_eq!(resolve(Some(&url), None).unwrap(), "url.test", "{what}");
+            assert_eq!(resolve(None, Some("http://set.test")).unwrap(), "set.test");
         }
     }
 
@@ -289,6 +338,7 @@ mod tests {
                 queue: Some(&QueueUrl::parse(&queue).unwrap()),
                 endpoint: None,
                 region: None,
+                profile: None,
             };
             let target = location.resolve(&services, &mut Problems::new()).unwrap();
             assert_eq!(target.endpoint.host_str(), Some(host));

@@ -4,50 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use dispatch_api::Sink as _;
 use dispatch_api::plugin::HostServices;
-use serde_json::json;
-use sink_sqs::{SqsQueue, SqsSink};
-use sink_testkit::conformance::Observer;
 
 use crate::bench::{Bench, QUEUE, config, ctx, envelope, sink_of};
-
-#[test]
-fn an_ignored_endpoint_variable_that_names_another_host_is_reported_once() {
-    const SQS: &str = "AWS_ENDPOINT_URL_SQS";
-    const GENERAL: &str = "AWS_ENDPOINT_URL";
-    let origin = "http://127.0.0.1:1";
-    let url = "http://127.0.0.1:1/000000000000/hooks";
-    let arn = "arn:aws:sqs:us-east-1:123456789012:hooks";
-
-    // The values differ, because a process reports each one once. No request is made.
-    for (mut options, variable, value, expected) in [
-        (json!({"queue_url": url}), SQS, "http://127.0.0.1:2", 1),
-        (json!({"queue_url": url}), GENERAL, "http://127.0.0.1:3", 1),
-        (json!({"queue_url": arn}), GENERAL, "http://127.0.0.1:4", 1),
-        (json!({"queue": url}), SQS, "http://a:canary@127.0.0.1", 1),
-        (json!({"queue": "hooks"}), GENERAL, "http://127.0.0.1:5", 1),
-        (json!({"queue": "hooks"}), SQS, "http://127.0.0.1:6", 0),
-        (json!({"queue": url}), SQS, origin, 0),
-        (json!({"queue": url, "endpoint": origin}), SQS, "other", 0),
-    ] {
-        let observer = Observer::new();
-        let _listening = observer.listen();
-        let environment = move |name: &str| (name == variable).then(|| value.to_owned());
-        let services = HostServices::new().with_environment(environment);
-        options["region"] = "us-east-1".into();
-
-        for _ in 0..2 {
-            match options.get("queue") {
-                Some(_) => drop(SqsQueue::from_options(&options, &services).unwrap()),
-                None => drop(SqsSink::from_options(&options, &services).unwrap()),
-            }
-        }
-
-        let log = observer.text();
-        let warnings = log.matches(&format!("{variable} is ignored")).count();
-        assert_eq!(warnings, expected, "{options}: {log}");
-        assert!(!log.contains("canary"), "{log}");
-    }
-}
 
 #[tokio::test]
 async fn a_request_from_lambda_carries_the_trace_id_of_its_invocation() {
