@@ -12,6 +12,9 @@ pub(crate) const MAX_ATTRIBUTES: usize = 10;
 /// and an event id.
 const OF_MESSAGE_FORMAT: usize = 8;
 
+/// The attributes without which a consumer cannot attribute a tenant's raw message.
+pub(crate) const OF_RAW_FORMAT: [&str; 2] = ["ankusa_tenant_id", "ankusa_idempotency_key"];
+
 /// The option `attributes`. `Debug` omits the values, because one may be a token.
 #[derive(Clone, Default)]
 pub(crate) struct FixedAttributes(pub(crate) Vec<(String, String)>);
@@ -26,14 +29,15 @@ impl fmt::Debug for FixedAttributes {
 
 /// Validates the option `attributes`.
 pub(crate) fn check_fixed(fixed: &[(String, String)], format: Format, problems: &mut Problems) {
-    let max = match format {
-        Format::Raw => MAX_ATTRIBUTES,
-        _ => MAX_ATTRIBUTES - OF_MESSAGE_FORMAT,
+    let (name, reserved) = match format {
+        Format::Raw => ("raw", OF_RAW_FORMAT.len()),
+        _ => ("message", OF_MESSAGE_FORMAT),
     };
+    let max = MAX_ATTRIBUTES - reserved;
     if fixed.len() > max {
         let text = format!(
             "expected at most {max}: SQS allows {MAX_ATTRIBUTES} attributes, and the format \
-             \"message\" uses up to {OF_MESSAGE_FORMAT} of them"
+             \"{name}\" needs up to {reserved} of them"
         );
         problems.add("attributes", text);
     }

@@ -103,7 +103,7 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 ///
 /// Give the dead-letter queue a longer `MessageRetentionPeriod` than the queue. A standard queue's
 /// message keeps its age when it is moved, so SQS can otherwise delete it at once. A subscription
-/// that declares the policy of a standard queue logs a warning if that period is shorter.
+/// that declares the policy of a standard queue fails to open if that period is shorter.
 ///
 /// SQS counts every receive of a message as an attempt. A FIFO queue with a redrive policy is
 /// therefore read one message per request, so that a failing message does not use up the attempts

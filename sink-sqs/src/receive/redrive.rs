@@ -184,14 +184,14 @@ impl RedrivePolicy {
             && dead_letter_seconds < seconds
             && !is_fifo
         {
-            tracing::warn!(
-                queue,
-                seconds,
-                dead_letter,
-                dead_letter_seconds,
-                "the dead-letter queue keeps messages for less time than the queue, so SQS deletes \
-                 an old message as soon as it is dead-lettered: raise its MessageRetentionPeriod"
-            );
+            return Err(SourceError::config(
+                "DeadLetterRetention",
+                format!(
+                    "the dead-letter queue {dead_letter} keeps messages for {dead_letter_seconds} s \
+                     and {queue} for {seconds} s, so SQS would delete an old message as soon as it \
+                     is dead-lettered: raise the MessageRetentionPeriod of {dead_letter}"
+                ),
+            ));
         }
 
         let policy = source.attributes.redrive_policy();

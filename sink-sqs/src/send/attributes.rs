@@ -6,7 +6,9 @@ use dispatch_api::message::{Format, Message};
 use dispatch_api::{Envelope, SinkError};
 
 use crate::options::SinkConfig;
-use crate::options::attributes::{MAX_ATTRIBUTES, check_attribute, check_characters};
+use crate::options::attributes::{
+    MAX_ATTRIBUTES, OF_RAW_FORMAT, check_attribute, check_characters,
+};
 use crate::wire::TRACE_HEADER;
 
 pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
@@ -14,8 +16,9 @@ pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 /// The data type of every attribute that this sink sends.
 pub(super) const DATA_TYPE: &str = "String";
 
-/// The attributes that yield to the caller's in the message format. In the raw format, all do.
+/// The attributes that yield to the caller's in the message format.
 const OPTIONAL: [&str; 2] = ["ankusa_ordering_key", "ankusa_event_type"];
+const TENANT: &str = "ankusa_tenant_id";
 
 const MAX_TRACE_HEADER_BYTES: usize = 256;
 
@@ -55,20 +58,23 @@ pub(super) fn select<'a>(
     });
 
     let is_raw = config.format == Format::Raw;
-    let is_required = |name: &str| !is_raw && !OPTIONAL.contains(&name);
+    let has_tenant = standard.iter().any(|(name, _)| *name == TENANT);
+    let is_required = |name: &str| match is_raw {
+        true => has_tenant && OF_RAW_FORMAT.contains(&name),
+        false => !OPTIONAL.contains(&name),
+    };
     let required = standard.iter().filter(|(name, _)| is_required(name));
     let required = required.count();
     if required + count > MAX_ATTRIBUTES {
-        return Err(too_many(count, required));
+        return Err(too_many(count, required, is_raw));
     }
 
-    standard.truncate(MAX_ATTRIBUTES - count);
-    if is_raw {
-        let taken: usize = added.clone().map(|(name, value)| size(name, value)).sum();
-        let room = config.max_message_bytes.saturating_sub(body.len() + taken);
-        while total_size(&standard) > room {
-            standard.pop();
-        }
+    let taken: usize = added.clone().map(|(name, value)| size(name, value)).sum();
+    let room = config.max_message_bytes.saturating_sub(body.len() + taken);
+    while (standard.len() + count > MAX_ATTRIBUTES || is_raw && total_size(&standard) > room)
+        && let Some(last) = standard.iter().rposition(|(name, _)| !is_required(name))
+    {
+        standard.remove(last);
     }
 
     for (name, value) in &standard {
@@ -152,10 +158,13 @@ fn size(name: &str, value: &str) -> usize {
     name.len() + DATA_TYPE.len() + value.len()
 }
 
-fn too_many(count: usize, required: usize) -> SinkError {
+fn too_many(count: usize, required: usize, is_raw: bool) -> SinkError {
     let mut text = format!("the message has {count} attributes, but SQS allows {MAX_ATTRIBUTES}");
     if required > 0 {
-        text += &format!(", of which the message format uses {required}: use the raw format");
+        text += &match is_raw {
+            true => format!(", of which a tenant's message needs {required} to identify itself"),
+            false => format!(", of which the message format uses {required}: use the raw format"),
+        };
     }
     SinkError::permanent("TooManyAttributes", text)
 }

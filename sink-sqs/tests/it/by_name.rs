@@ -27,7 +27,7 @@ pub(crate) fn sink(url: &str, mut table: Value, services: &HostServices) -> Name
     NamedSink::from_table("queue", &table, &registry, services).unwrap()
 }
 
-fn table(sink: NamedSink) -> RouteTable {
+pub(crate) fn table(sink: NamedSink) -> RouteTable {
     RouteTable::new().with_source("harbor", [sink], Default::default())
 }
 

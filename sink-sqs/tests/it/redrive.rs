@@ -7,11 +7,9 @@ use dispatch_api::consume::{
     Consumer, ConsumerSettings, Received, Settlement, Stop, SubscriptionPlan,
 };
 use serde_json::{Value, json};
-use sink_testkit::conformance::Observer;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 
 use crate::bench::{config, sink};
-use crate::clock::count_only_idle_time;
 use crate::consuming::{Consuming, SECOND, make, open, options, receive, receive_one};
 
 const SET: Operation = Operation::SetQueueAttributes;
@@ -104,16 +102,14 @@ async fn the_policy_is_written_when_the_subscription_opens_however_the_queue_is_
 }
 
 #[tokio::test]
-async fn a_dead_letter_queue_that_would_delete_old_messages_gets_a_warning() {
-    // On this clock, the subscription opens on the thread that is observed.
-    count_only_idle_time();
-    for (suffix, own, dead, warnings) in [
-        ("", "1209600", "345600", 1),
-        ("", "345600", "345599", 1),
-        ("", "345600", "345600", 0),
-        ("", "345600", "1209600", 0),
+async fn a_dead_letter_queue_that_would_delete_old_messages_is_rejected() {
+    for (suffix, own, dead, is_valid) in [
+        ("", "1209600", "345600", false),
+        ("", "345600", "345599", false),
+        ("", "345600", "345600", true),
+        ("", "345600", "1209600", true),
         // A FIFO message's age restarts in the dead-letter queue.
-        (".fifo", "1209600", "345600", 0),
+        (".fifo", "1209600", "345600", true),
     ] {
         let server = SqsServer::start().await.unwrap();
         let [queue, dead_letter] = ["hooks", "dead"].map(|name| format!("{name}{suffix}"));
@@ -125,20 +121,14 @@ async fn a_dead_letter_queue_that_would_delete_old_messages_gets_a_warning() {
         }
         let plan = plan(Some(5), Some(&server.queue_url(&dead_letter)));
 
-        // The second subscription finds the policy in place.
-        for requests in [3, 2] {
-            let observer = Observer::new();
-            let _listening = observer.listen();
-            server.clear_requests();
+        server.clear_requests();
 
-            let options = options(&server.queue_url(&queue));
-            open(options, &plan).await.unwrap();
+        let opened = open(options(&server.queue_url(&queue)), &plan).await;
 
-            let log = observer.text();
-            let found = log.matches("raise its MessageRetentionPeriod").count();
-            assert_eq!(found, warnings, "{queue}, {own}, {dead}: {log}");
-            assert_eq!(server.requests().len(), requests);
-        }
+        let code = opened.err().map(|error| error.code().to_owned());
+        let expected = (!is_valid).then_some("DeadLetterRetention");
+        assert_eq!(code.as_deref(), expected, "{queue}, {own}, {dead}");
+        assert_eq!(server.requests_of(SET).len(), usize::from(is_valid));
     }
 }
 

@@ -218,6 +218,36 @@ async fn the_trace_attributes_of_a_raw_message_yield_to_its_size() {
 }
 
 #[tokio::test]
+async fn a_raw_message_keeps_its_tenant_and_key_or_fails() {
+    const LIMIT: usize = 1_024;
+    let server = server().await;
+    let limited = sink(&server, QUEUE, |it| {
+        it.max_message_bytes = Some(LIMIT as u64)
+    });
+    let sender = Sender::new(limited);
+    let sized = |bytes| Outgoing::text("x".repeat(bytes));
+
+    for (message, error) in [
+        (with_attributes(6), None),
+        (with_attributes(8), None),
+        (with_attributes(9), Some("TooManyAttributes")),
+        (with_attributes(10), Some("TooManyAttributes")),
+        (sized(LIMIT - 100), None),
+        (sized(LIMIT), Some("MessageTooLarge")),
+    ] {
+        sender.send(message.clone()).await.unwrap();
+
+        let sent = sender.send(message.tenant("acme")).await;
+        assert_eq!(sent.as_ref().err().map(|it| it.code()), error);
+        let stored = server.messages(QUEUE).unwrap().pop().unwrap();
+        if sent.is_ok() {
+            assert_eq!(attributes(&stored)["ankusa_tenant_id"], "acme");
+            assert!(attributes(&stored).contains_key("ankusa_idempotency_key"));
+        }
+    }
+}
+
+#[tokio::test]
 async fn with_faults_every_ok_is_stored_and_a_fifo_queue_stores_it_once() {
     for queue in [QUEUE, FIFO_QUEUE] {
         let server = server().await;
@@ -365,6 +395,10 @@ async fn fixed_attributes_are_on_every_message_and_are_validated_with_the_option
 
     let three = json!({"a": "1", "b": "2", "c": "3"});
     build("raw", three.clone()).unwrap();
+    let many = |count| serde_json::Value::from_iter((0..count).map(|it| (format!("a{it}"), "1")));
+    build("raw", many(8)).unwrap();
+    let problems = build("raw", many(9)).unwrap_err().to_string();
+    assert!(problems.contains("expected at most 8"), "{problems}");
     for (attributes, expected) in [
         (three, "attributes: expected at most 2"),
         (
