@@ -21,7 +21,8 @@ fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
             "the record exceeds the topic's max.message.bytes: raise that limit; a sink can also \
              lower inline_max_bytes to send large bodies through the claim check",
         ),
-        Code::InvalidRecord => (
+        // The writer resends the record by itself, so one that was rejected for its batch is stored.
+        Code::InvalidRecord | Code::InvalidDifferentRecord => (
             Permanent,
             "InvalidRecord",
             "the broker rejected the record, as a compacted topic does if the key is missing",
@@ -150,9 +151,17 @@ pub(crate) fn failed(code: Code, topic: &str, was_submitted: bool) -> SinkError 
         true => Outcome::Unknown,
         false => Outcome::NotStored,
     };
+    let advice = match name {
+        "Timeout" => timeout_advice(),
+        _ => advice,
+    };
     let text = format!("topic `{topic}`: {advice}");
     let error = match class {
         ErrorClass::Permanent => SinkError::permanent(name, text),
+        // The brokers learn of a new topic at different times.
+        ErrorClass::Config if name == "UnknownTopic" => {
+            SinkError::config(name, text).with_grace_period()
+        }
         ErrorClass::Config => SinkError::config(name, text),
         ErrorClass::RetryAfter(delay) => SinkError::retry_after(delay, outcome, name, text),
         ErrorClass::Transient => SinkError::transient(outcome, name, text),
@@ -164,6 +173,12 @@ pub(crate) fn failed(code: Code, topic: &str, was_submitted: bool) -> SinkError 
 /// Whether the error is a configuration error, which an operator must fix.
 pub(crate) fn is_config(code: Code) -> bool {
     classify(code).0 == ErrorClass::Config
+}
+
+/// Whether the error shows that no broker has responded.
+pub(crate) fn is_unanswered(code: Code) -> bool {
+    let name = classify(code).1;
+    matches!(name, "Timeout" | "ConnectionLost" | "ConnectFailed") || code == Code::Resolve
 }
 
 /// Returns the error for unreachable brokers. Nothing was sent.
@@ -223,7 +238,34 @@ pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
 
 /// Returns the error for a request that had no response by its deadline.
 pub(crate) fn timeout() -> SinkError {
-    SinkError::transient(Outcome::Unknown, "Timeout", TIMED_OUT)
+    SinkError::transient(Outcome::Unknown, "Timeout", timeout_advice())
+}
+
+/// librdkafka does not report that it could not open a connection. The record may have been sent
+/// on another one, so the error stays a timeout with an unknown outcome.
+fn timeout_advice() -> &'static str {
+    match is_out_of_files() {
+        true => {
+            "the request timed out while this process has too many open files: raise its limit, \
+             with `ulimit -n` or systemd's LimitNOFILE"
+        }
+        false => TIMED_OUT,
+    }
+}
+
+/// Whether a new connection would fail for lack of a file.
+fn is_out_of_files() -> bool {
+    let unsent = SinkError::transient(Outcome::NotStored, "ConnectFailed", "");
+    unsent.or_out_of_files().code() == "TooManyOpenFiles"
+}
+
+/// Returns the error of a check that found the topic, but could not reach one of its leaders.
+pub(crate) fn leader_unreachable(topic: &str) -> SinkError {
+    let text = format!(
+        "topic `{topic}`: a partition's leader does not respond: check that this machine can reach \
+         the addresses in the brokers' advertised.listeners"
+    );
+    SinkError::transient(Outcome::NotStored, "ConnectFailed", text).or_out_of_files()
 }
 
 #[cfg(test)]
@@ -231,10 +273,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_an_unknown_topic_has_a_grace_period() {
+        for (code, expected) in [
+            (Code::UnknownTopicOrPartition, true),
+            (Code::UnknownTopic, true),
+            (Code::UnknownPartition, true),
+            (Code::InvalidTopic, false),
+            (Code::TopicAuthorizationFailed, false),
+        ] {
+            assert_eq!(failed(code, "t", true).has_grace_period(), expected);
+        }
+    }
+
+    #[test]
     fn a_submitted_record_may_be_stored_unless_the_brokers_reject_it() {
         use Outcome::{NotStored, Unknown};
         for (code, class, outcome) in [
             (Code::MessageBatchTooLarge, "permanent", NotStored),
+            (Code::InvalidDifferentRecord, "permanent", NotStored),
             (Code::UnknownPartition, "config", NotStored),
             (Code::QueueFull, "retry_after", NotStored),
             (Code::NotEnoughReplicas, "transient", NotStored),

@@ -50,7 +50,8 @@ use std::time::Duration;
 use dispatch_api::{ErrorClass, SinkError};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::future_producer::Delivery;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use self::backlog::Backlog;
@@ -63,6 +64,9 @@ use crate::errors;
 
 /// The interval at which a flush asks the producer to stop waiting for full batches.
 const HURRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Limits the checks that ask leaders at once, because each blocks a thread.
+static LEADER_CHECKS: Semaphore = Semaphore::const_new(64);
 
 /// One sink's use of a producer for its topic.
 pub(crate) struct TopicProducer {
@@ -87,8 +91,30 @@ impl TopicProducer {
         self.membership.get_or_init(|| self.set.join(&self.topic))
     }
 
-    /// Checks with the brokers that the topic exists, even if it was found before.
+    /// Checks that the topic exists, and that its leaders respond at their advertised addresses.
     pub(crate) async fn check(&self, deadline: Instant) -> Result<(), SinkError> {
+        self.look_up(deadline).await?;
+
+        let client = self.membership().producer.state().client();
+        let topic = self.topic.clone();
+        let asking = async move {
+            // A client that was replaced since the lookup leaves nothing to ask with.
+            let Some(client) = client else { return true };
+            let permit = LEADER_CHECKS.acquire().await;
+            let asked = spawn_blocking(move || {
+                let _permit = permit;
+                client.reaches_leaders(&topic, deadline.into_std())
+            });
+            asked.await.unwrap_or(false)
+        };
+        match timeout_at(deadline, asking).await {
+            Ok(true) => Ok(()),
+            _ => Err(errors::leader_unreachable(&self.topic)),
+        }
+    }
+
+    /// Asks the brokers whether the topic exists, even if it was found before.
+    async fn look_up(&self, deadline: Instant) -> Result<(), SinkError> {
         let Membership { producer, topic } = self.membership();
         let (caller, answer) = oneshot::channel();
         let asked = producer.change(|state| state.request_lookup(*topic, caller));
@@ -118,7 +144,7 @@ impl TopicProducer {
 
         // librdkafka reports a missing topic as a timeout. Boxed, to keep the future of every send
         // small.
-        match Box::pin(self.check(deadline)).await {
+        match Box::pin(self.look_up(deadline)).await {
             Err(cause)
                 if cause.class() == ErrorClass::Config
                     && cause.code() != "AuthenticationFailed" =>

@@ -1,7 +1,8 @@
 //! One idempotent librdkafka producer.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dispatch_api::SinkError;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -64,6 +65,26 @@ impl NativeProducer {
         let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
         let leaders = Vec::from_iter(partitions.map(|it| it.leader()));
         Ok(Found::new(&leaders, metadata.brokers().len()))
+    }
+
+    /// Asks each leader of the topic for the offsets of one partition, and blocks until they respond.
+    pub(super) fn reaches_leaders(&self, topic: &str, deadline: Instant) -> bool {
+        let client = self.client.client();
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let Ok(metadata) = client.fetch_metadata(Some(topic), remaining()) else {
+            return false;
+        };
+
+        // A partition that is electing its leader has none to ask.
+        let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
+        let led = partitions.filter(|it| it.leader() >= 0);
+        let by_leader = BTreeMap::from_iter(led.map(|it| (it.leader(), it.id())));
+        by_leader.into_values().all(|partition| {
+            let offsets = client.fetch_watermarks(topic, partition, remaining());
+            // A broker's error, such as that of a former leader, is a response too.
+            let code = offsets.err().and_then(|it| it.rdkafka_error_code());
+            !code.is_some_and(errors::is_unanswered)
+        })
     }
 }
 

@@ -52,7 +52,8 @@ pub(super) struct TopicIds {
     previous: Option<Arc<str>>,
     /// The highest leader epoch of each partition of the current topic.
     epochs: BTreeMap<i32, i32>,
-    /// The topic's latest number of partitions, which is zero while it is missing.
+    /// The latest number of partitions that librdkafka has logged. It is zero once the topic was
+    /// missing, and stays so when the topic returns, because a change from zero is not logged.
     partition_count: Option<i32>,
     /// The highest epochs of deleted topics, until the partition's new epoch is known.
     deleted_epochs: BTreeMap<i32, i32>,
@@ -177,7 +178,7 @@ mod tests {
                 Some(Logged::PartitionCount(0)),
             ),
             (
-                "(id a) partition count changed from 0 to 6",
+                "(id a) partition count changed from 3 to 6",
                 Some(Logged::PartitionCount(6)),
             ),
             ("with 12 partitions", None),

@@ -159,6 +159,10 @@ impl<C: ProducerClient> State<C> {
         !self.is_shared() || self.window.has_room()
     }
 
+    pub(super) fn client(&self) -> Option<Arc<C>> {
+        self.client.clone()
+    }
+
     fn is_current(&self, client: &Arc<C>) -> bool {
         let current = self.client.as_ref();
         current.is_some_and(|current| Arc::ptr_eq(current, client))
