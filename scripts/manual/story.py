@@ -141,24 +141,17 @@ class Story:
 
         run(f"{STOP}; wait")
         run(page.take("Restore"), "acme")
-        config = self._config.read_text()
-        self._config.write_text(config + page.take("Restore", "toml"))
         received.clear()
         self._start()
         require(
             self._stored_hooks().keys() == saved.keys(), "exactly the backup's hooks"
         )
-        run("dispatcher tenants resume acme")
-        wait_until(
-            lambda: any(
-                it["kind"] == "delivery_paused"
-                for it in self._api("status")["problems"]
-            ),
-            "the status to show the pause",
+        require(
+            self._api("status")["paused_tenants"] == ["acme"],
+            "the pause that the backup has",
         )
-        require(not received, "no delivery while the service is paused")
-        self._config.write_text(config)
-        run("kill -HUP $serve_pid")
+        require(not received, "no delivery while the tenant is paused")
+        run("dispatcher tenants resume acme")
         wait_until(lambda: received, "the restored pending hook at the swapped sink")
 
 

@@ -11,6 +11,7 @@ use crate::cli::client::output::time;
 use crate::cli::plural::counted;
 use crate::config::{DEFAULT_STORE, reject_second_store, store_keys, store_url};
 use crate::model::ConfigKey;
+use crate::status::text::argument;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
 use crate::store::{Location, SecretsKeys};
 
@@ -89,11 +90,27 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
         ));
     }
 
-    tell(
-        &"pending hooks go to the destinations in the backup as soon as the service starts: start it \
-          with `paused = true` under `[dispatch]`, repeat the changes made since the backup, then remove the \
-          setting and send SIGHUP",
-    );
+    match restored.paused.as_deref() {
+        Some([]) => {}
+        Some(subjects) => {
+            tell(
+                &"the restore has paused the following: repeat their changes, and then resume or cancel them as needed",
+            );
+            for subject in subjects {
+                let (command, name) = match subject {
+                    Subject::Tenant(name) => ("tenants resume", name),
+                    Subject::Sink(name) => ("resume", name),
+                    Subject::Replay(id) => ("replays --cancel", id),
+                };
+                tell(&format!("dispatcher {command} {}", argument(&escape(name))));
+            }
+        }
+        None => tell(
+            &"pending hooks go to the destinations in the backup as soon as the service starts: start \
+              it with `paused = true` under `[dispatch]`, repeat the changes made since the backup, then \
+              remove the setting and send SIGHUP",
+        ),
+    }
     exit
 }
 
@@ -152,12 +169,7 @@ fn describe_action(action: &Action) -> String {
         Action::Deleted { tenant } => format!(
             "tenant {tenant}: deleted after the backup; its backlog in the backup is pending again"
         ),
-        Action::Paused(subject) => {
-            format!(
-                "{}: paused after the backup; it is no longer paused",
-                name(subject)
-            )
-        }
+        Action::Paused(subject) => format!("{}: paused after the backup", name(subject)),
         Action::Resumed(subject) => {
             format!(
                 "{}: resumed after the backup; it is paused again",

@@ -79,6 +79,7 @@ pub(crate) async fn restore_into_postgres(
         previous: None,
         key_ids,
         undone: Ok(Undone::default()),
+        paused: None,
     })
 }
 

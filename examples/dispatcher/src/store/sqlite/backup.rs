@@ -6,6 +6,7 @@
 mod actions;
 mod definitions;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -68,12 +69,35 @@ pub(crate) struct Restored {
     pub(crate) key_ids: Vec<String>,
     /// The changes that the restore has undone, or why the previous store cannot be read.
     pub(crate) undone: Result<Undone, BackupError>,
+    /// What the restore has paused. `None` if it could not tell what to pause, or could not do so.
+    pub(crate) paused: Option<Vec<Subject>>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Undone {
     pub(crate) definitions: Vec<(ConfigKey, Change)>,
     pub(crate) actions: Vec<Action>,
+    /// The ids of the sinks that are paused in the previous store.
+    paused_sinks: Vec<String>,
+}
+
+impl Undone {
+    /// Whatever could now send hooks where or when the operator no longer wants them.
+    fn subjects(&self) -> BTreeSet<Subject> {
+        let redefined = self.definitions.iter();
+        let redefined = redefined.map(|(key, _)| Subject::Tenant(key.tenant.to_string()));
+        let stopped = self.actions.iter().filter_map(|action| match action {
+            Action::Erased { tenant } | Action::Deleted { tenant } => {
+                Some(Subject::Tenant(tenant.clone()))
+            }
+            Action::Cancelled { replay } | Action::FinishedOrCancelled { replay } => {
+                Some(Subject::Replay(replay.clone()))
+            }
+            Action::Paused(subject) => Some(subject.clone()),
+            Action::Resumed(_) => None,
+        });
+        redefined.chain(stopped).collect()
+    }
 }
 
 /// Writes a consistent snapshot of `store` to the new file `output`. Writers are not blocked.
@@ -90,7 +114,8 @@ pub(crate) fn create(store: &Path, output: &Path) -> Result<Contents, BackupErro
 
 /// Replaces `store` with the contents of `backup`. The previous store is renamed, not deleted.
 ///
-/// With `keys`, it replaces nothing unless they can read the backup.
+/// It pauses whatever the undone changes concern. With `keys`, it replaces nothing unless they can
+/// read the backup.
 pub(crate) fn restore(
     backup: &Path,
     store: &Path,
@@ -111,6 +136,10 @@ pub(crate) fn restore(
         true => compare(&target, snapshot.file.path(), keys).map_err(at(store)),
         false => Ok(Undone::default()),
     };
+    let paused = match &undone {
+        Ok(undone) if target.exists() => snapshot.pause(undone, now_ms).map_err(at(store))?,
+        _ => None,
+    };
 
     let previous = sibling(&target, &format!("{REPLACED}{now_ms}"));
     // The log must go too: SQLite would apply it to the restored file, and corrupt that.
@@ -126,6 +155,7 @@ pub(crate) fn restore(
         previous: previous.exists().then_some(previous),
         key_ids: restored.key_ids,
         undone,
+        paused,
     })
 }
 
@@ -134,7 +164,8 @@ fn compare(store: &Path, backup: &Path, keys: Option<&SecretsKeys>) -> Result<Un
     let (store, backup) = (open_store(store)?, open_store(backup)?);
     let keys = keys.cloned().unwrap_or_default();
     let definitions = Definitions::read(&store)?.changes_since(&Definitions::read(&backup)?, &keys);
-    let mut actions = Actions::read(&store)?.since(&Actions::read(&backup)?);
+    let latest = Actions::read(&store)?;
+    let mut actions = latest.since(&Actions::read(&backup)?);
     // The change of its definition already reports the deletion of such a tenant.
     actions.retain(|action| {
         !matches!(action, Action::Deleted { tenant } if definitions.iter().any(|(key, _)| key.tenant == *tenant))
@@ -142,6 +173,7 @@ fn compare(store: &Path, backup: &Path, keys: Option<&SecretsKeys>) -> Result<Un
     Ok(Undone {
         definitions,
         actions,
+        paused_sinks: latest.into_paused_sinks(),
     })
 }
 
@@ -211,6 +243,35 @@ impl Snapshot {
             Err(cause @ FileError::Corrupt(_)) => Err(at(source)(cause)),
             Err(cause) => Err(at(target)(cause)),
         }
+    }
+
+    /// Returns what it has paused, or `None` if the backup's format cannot pause tenants.
+    fn pause(&self, undone: &Undone, now_ms: u64) -> rusqlite::Result<Option<Vec<Subject>>> {
+        let mut db = rusqlite::Connection::open(self.file.path())?;
+        if !db.table_exists(None, "tenant_pauses")? {
+            return Ok(None);
+        }
+
+        let (db, subjects, now) = (db.transaction()?, undone.subjects(), now_ms.cast_signed());
+        for subject in &subjects {
+            let (sql, name) = match subject {
+                Subject::Tenant(name) => {
+                    ("INSERT OR IGNORE INTO tenant_pauses VALUES(?1, ?2)", name)
+                }
+                Subject::Replay(id) => (
+                    "UPDATE replays SET state = 'paused', updated_at = ?2 WHERE id = ?1",
+                    id,
+                ),
+                // Several sinks can have had this name, so they are paused by their ids.
+                Subject::Sink(_) => continue,
+            };
+            db.execute(sql, (name, now))?;
+        }
+        for sink in &undone.paused_sinks {
+            db.execute("INSERT OR IGNORE INTO pauses VALUES(?1, ?2)", (sink, now))?;
+        }
+        db.commit()?;
+        Ok(Some(Vec::from_iter(subjects)))
     }
 
     fn publish(self, target: &Path) -> io::Result<Contents> {

@@ -84,7 +84,18 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
             "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
         ]
     );
-    has(&restored.stderr, "`paused = true` under `[dispatch]`");
+    has(&restored.stderr, "dispatcher tenants resume acme");
+    let service = Service::start(&workplace, &[]).await;
+    let status = Api(&service, support::client()).get("/v1/sinks").await;
+    let paused = json!(["acme", "gone", "late", "reused"]);
+    assert_eq!(status["paused_tenants"], paused);
+    for tenant in ["acme", "late"] {
+        let path = format!("/v1/tenants/{tenant}/resume");
+        let resumed = Api(&service, support::client())
+            .post(&path, Value::Null)
+            .await;
+        assert_eq!(resumed.0, 200, "{tenant}: {}", resumed.1);
+    }
     assert!(
         !restored.stderr.contains("could not"),
         "{}",
@@ -125,6 +136,7 @@ async fn a_restore_needs_neither_the_keys_variable_nor_a_readable_store() {
     workplace.write("hooks.db", "this is not a database");
     let restored = restore(&workplace, &key("1"), 0).await;
     has(&restored.stderr, "could not compare");
+    has(&restored.stderr, "`paused = true` under `[dispatch]`");
     let service = Service::start(&workplace, &[]).await;
     let tenants = Api(&service, support::client()).get("/v1/tenants").await;
     assert_eq!(tenants["entries"].as_array().unwrap().len(), 5);
@@ -168,14 +180,25 @@ async fn a_restore_lists_erasures_pauses_and_cancellations_and_an_erasure_names_
         lines[1..lines.len() - 1],
         [
             "tenant acme: erased after the backup; its data in the backup is stored again",
-            "tenant paused: paused after the backup; it is no longer paused",
-            "sink main: paused after the backup; it is no longer paused",
+            "tenant paused: paused after the backup",
+            "sink main: paused after the backup",
             "tenant resumed: resumed after the backup; it is paused again",
             "replay r1: cancelled after the backup; it is unfinished again",
         ]
     );
 
+    has(&restored.stderr, "dispatcher resume main");
+    has(&restored.stderr, "dispatcher replays --cancel r1");
     let service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    let sinks = api.get("/v1/sinks").await;
+    assert_eq!(
+        sinks["paused_tenants"],
+        json!(["acme", "paused", "resumed"])
+    );
+    assert_eq!(sinks["entries"][0]["paused"], true, "{sinks}");
+    assert_eq!(api.get("/v1/replays/r1").await["state"], "paused");
+
     let leftover = lines.last().unwrap().rsplit(' ').next().unwrap();
     for query in ["erase=true&dry_run=true", "erase=true"] {
         let (api, path) = (

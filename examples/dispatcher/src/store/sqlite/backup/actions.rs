@@ -74,6 +74,10 @@ impl Actions {
         actions
     }
 
+    pub(super) fn into_paused_sinks(self) -> Vec<String> {
+        self.paused_sinks.into_keys().collect()
+    }
+
     fn removal_since(&self, backup: &Self, name: &str) -> Option<Action> {
         let tenant = name.to_owned();
         if self.erasures.get(name) > backup.erasures.get(name) {
