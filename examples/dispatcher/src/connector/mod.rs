@@ -18,7 +18,7 @@ use tokio_postgres::{Client, Config};
 use self::endpoint::{Connection, Endpoint};
 use self::error::{ConnectError, HostFailure};
 pub(crate) use self::error::{message, no_response};
-pub(crate) use self::pool::Pool;
+pub(crate) use self::pool::{DURABLE_COMMITS, Pool};
 pub(crate) use self::startup::wait_for_server;
 pub(super) use self::values::{Parameter, portable};
 use crate::location::Address;

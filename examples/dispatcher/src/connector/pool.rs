@@ -76,6 +76,12 @@ const NODE_SETTINGS: &str = "
     SELECT set_config(name, 'lz4', false) FROM pg_settings
     WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY(enumvals)";
 
+/// A commit must survive a crash of the server, whatever the application has made the default. Every
+/// other value waits for the local disk. Setting it again keeps a reload of the server from turning
+/// it off.
+pub(crate) const DURABLE_COMMITS: &str = "
+    SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false)";
+
 #[derive(Debug)]
 pub(crate) struct Pool {
     shared: Arc<Shared>,
@@ -288,7 +294,7 @@ impl Shared {
         let task = tokio::spawn(async { drop(connection.await) });
         let (client, key) = (ClientWrapper::new(client, task), new_key());
 
-        let setup = format!("{}; {NODE_SETTINGS}", self.identify(key));
+        let setup = format!("{}; {NODE_SETTINGS}; {DURABLE_COMMITS}", self.identify(key));
         // A pooler accepts any number of clients, and makes them wait here.
         let Ok(response) = timeout(TIMEOUT, client.batch_execute(&setup)).await else {
             self.abandon(&mut self.state(), key);

@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Config, Error};
 use super::queries;
 use super::query::Encoding;
 use super::schema::{UNFINISHED_RESTORE, check_version};
-use crate::connector::{Connector, Parameter, message};
+use crate::connector::{Connector, DURABLE_COMMITS, Parameter, message};
 use crate::database::Value;
 
 /// A node or a restore has left a row in one of these. `dispatch.enqueue` may run at any time: its
@@ -64,6 +64,7 @@ impl Import {
         let settings = "SET search_path = dispatch; SET statement_timeout = 0; SET lock_timeout = '10s';
                         SET idle_in_transaction_session_timeout = 0; SET default_transaction_isolation = 'read committed'";
         client.batch_execute(settings).await?;
+        client.batch_execute(DURABLE_COMMITS).await?;
         check_version(&client)
             .await
             .map_err(ImportError::Unusable)?;

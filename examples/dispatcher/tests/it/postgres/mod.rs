@@ -1,6 +1,8 @@
 //! The store in PostgreSQL. Each test creates a database on the server that `POSTGRES_URL` names.
 
 mod changes;
+mod crashes;
+mod event_ids;
 mod orders;
 mod rates;
 

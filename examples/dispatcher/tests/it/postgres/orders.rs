@@ -1,75 +1,24 @@
 //! The transactional outbox, end to end: orders are committed with their hooks while the database
 //! crashes and a node is killed. `ORDERS` overrides the number of orders.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use dispatch_api::message::Message;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
-use tokio_postgres::{Client, Error, NoTls};
+use tokio_postgres::{Client, Error};
 
+use super::crashes::{PrivateServer, reconnect};
 use crate::machine::reserve_slot;
-use crate::support::postgres::{Database, server};
+use crate::support::postgres::Database;
 use crate::support::service::{Service, config_on};
 use crate::support::{Workplace, server_with, sqs_sink};
 use crate::test_size::sized;
-use crate::wait::{HANG_TIMEOUT, eventually, until};
+use crate::wait::{HANG_TIMEOUT, until};
 
 const CLIENTS: i32 = 8;
 const TRACE: &str = "7a1c9d2e54b84f0aa3c6e1d07f92b358";
-
-/// A server that no other test uses. It stops when its standard input is closed.
-struct PrivateServer {
-    script: Child,
-    url: String,
-    crash_program: String,
-}
-
-impl PrivateServer {
-    fn start() -> Self {
-        // Without PostgreSQL, this fails with the remedy before the script runs.
-        server();
-        let script = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../scripts/with_postgres.sh"
-        );
-        let mut script = Command::new(script)
-            .args(["sh", "-c", "printenv POSTGRES_URL POSTGRES_CRASH; cat"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(script.stdout.as_mut().unwrap()).lines();
-        let url = lines.next().unwrap().unwrap();
-        let crash_program = lines.next().unwrap().unwrap();
-        Self {
-            script,
-            url,
-            crash_program,
-        }
-    }
-
-    async fn crash(&self) {
-        let mut crash = tokio::process::Command::new(&self.crash_program);
-        assert!(crash.status().await.unwrap().success());
-    }
-}
-
-impl Drop for PrivateServer {
-    fn drop(&mut self) {
-        // Closes the standard input first.
-        let _ = self.script.wait();
-    }
-}
-
-async fn reconnect(url: &str) -> Client {
-    let (client, connection) = eventually(async || tokio_postgres::connect(url, NoTls).await).await;
-    tokio::spawn(connection);
-    client
-}
 
 fn is_committed(order: &i32) -> bool {
     order % 3 != 0
@@ -96,7 +45,7 @@ async fn place(client: &mut Client, order: i32) -> Result<(), Error> {
 async fn committed_orders_arrive_once_and_in_order_while_the_database_crashes() {
     let total = std::env::var("ORDERS").map_or(sized(200, 800), |orders| orders.parse().unwrap());
     reserve_slot();
-    let postgres = PrivateServer::start();
+    let postgres = PrivateServer::start("");
     let Database { url, client, .. } = Database::create(&postgres.url).await;
     client
         .batch_execute("CREATE TABLE orders(id integer PRIMARY KEY)")

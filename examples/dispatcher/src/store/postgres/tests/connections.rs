@@ -168,3 +168,25 @@ async fn a_busy_session_replaces_a_plan_that_was_made_for_an_empty_table() {
     node.query("SELECT pg_sleep(3)", &[]).await.unwrap();
     assert!(!reads_all().await);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_commit_waits_for_the_disk_whatever_the_databases_default() {
+    let db = Database::create().await;
+    for (default, expected) in [
+        ("off", "on"),
+        ("false", "on"),
+        ("local", "local"),
+        ("remote_apply", "remote_apply"),
+    ] {
+        let name = &db.name;
+        db.run(&format!(
+            "ALTER DATABASE {name} SET synchronous_commit = {default}"
+        ))
+        .await;
+
+        let node = db.node().await;
+        let rows = node.query("SHOW synchronous_commit", &[]).await.unwrap();
+        assert_eq!(rows[0].get::<_, &str>(0), expected);
+    }
+}
