@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::contract::message::Origin;
 use crate::contract::retry::RetryPolicy;
+use crate::plugin::services::process_file_limit;
 
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The dispatcher adds this margin to a sink's timeout, so that the sink has time to report its own
@@ -16,7 +17,8 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DispatchSettings {
-    /// The maximum number of deliveries claimed at once. Default 4,096.
+    /// The maximum number of deliveries claimed at once. The default is 4,096, or half of the
+    /// process's limit of open files if that is less, because each delivery may need a connection.
     ///
     /// A sink holds at most half, and a tenant at most 1,024 at each sink. The last quarter of a
     /// sink's capacity, and of the total, is reserved for tenants that hold few deliveries.
@@ -65,10 +67,14 @@ impl DispatchSettings {
     }
 }
 
+fn default_max_inflight(file_limit: usize) -> NonZeroUsize {
+    NonZeroUsize::new((file_limit / 2).min(4_096)).unwrap_or(NonZeroUsize::MIN)
+}
+
 impl Default for DispatchSettings {
     fn default() -> Self {
         Self {
-            max_inflight: NonZeroUsize::new(4_096).expect("4,096 is not zero"),
+            max_inflight: default_max_inflight(process_file_limit()),
             max_inflight_bytes: NonZeroUsize::new(128 << 20).expect("128 MiB are not zero"),
             retry: RetryPolicy::default(),
             attempt_timeout: DEFAULT_ATTEMPT_TIMEOUT,
@@ -78,5 +84,16 @@ impl Default for DispatchSettings {
             paused: false,
             private_headers: Vec::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_in_flight_leave_half_of_the_files() {
+        let limits = [0, 1_024, 8_192, usize::MAX].map(|files| default_max_inflight(files).get());
+        assert_eq!(limits, [1, 512, 4_096, 4_096]);
     }
 }

@@ -463,7 +463,7 @@ impl HostServices {
 }
 
 #[cfg(unix)]
-fn process_file_limit() -> usize {
+pub(crate) fn process_file_limit() -> usize {
     use rustix::process::{Resource, getrlimit};
 
     let limit = getrlimit(Resource::Nofile).current;
@@ -471,7 +471,7 @@ fn process_file_limit() -> usize {
 }
 
 #[cfg(not(unix))]
-fn process_file_limit() -> usize {
+pub(crate) fn process_file_limit() -> usize {
     usize::MAX
 }
 

@@ -174,6 +174,8 @@ impl Clock for PausedClock {
 pub(crate) fn settings() -> DispatchSettings {
     let mut settings = DispatchSettings::default();
     settings.retry.jitter = false;
+    // The default depends on the caller's limit of open files.
+    settings.max_inflight = NonZeroUsize::new(4_096).unwrap();
     settings
 }
 

@@ -2,11 +2,12 @@
 //!
 //! | Part | Share | Of 1,024 files |
 //! |---|---|---|
-//! | The connections that HTTP and SQS sinks keep for reuse | Half | 512 |
+//! | The connections of HTTP and SQS sinks | Half | 512 |
 //! | The store, Kafka producers, NATS connections, the other listeners and the runtime | A quarter, and at most 1,024 | 256 |
 //! | The ingest listener | The rest | 256 |
 //!
-//! Requests in flight have no limit here. Those that get no file are deferred.
+//! The default of `max_inflight` keeps the busy connections within their share, and the sinks close
+//! idle ones to make room. A delivery that still gets no file is deferred.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -65,6 +65,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
         found.push(routing::delivery_paused().with_sinks(held.map(|sink| &sink.name)));
     }
     found.extend((snapshot.owner.is_none() && sinks.is_empty()).then(problems::no_sinks));
+    sink_problems::heed_shortage(&mut found);
 
     found.sort_by_key(|problem| (Reverse(problem.level), problem.kind));
     status.level = found.first().map_or(Level::Ok, |worst| worst.level);
@@ -239,6 +240,20 @@ mod tests {
         let quarantine = &mut snapshot.records.as_mut().unwrap().quarantine;
         quarantine.size = 100;
         quarantine.streaks.insert("shop".to_owned(), streak);
+    }
+
+    #[test]
+    fn a_shortage_of_files_withdraws_the_advice_to_send_more() {
+        let problem = |kind| Problem::new(kind, Level::Warning, "", "Raise it.");
+        for (first, expected) in [
+            (Kind::OutOfFiles, "End the shortage of open files first."),
+            (Kind::ReloadFailed, "Raise it."),
+        ] {
+            let mut problems = [first, Kind::SinkLimited, Kind::SinkLagging].map(problem);
+            sink_problems::heed_shortage(&mut problems);
+            let advice = problems.map(|it| it.advice);
+            assert_eq!(advice, ["Raise it.", expected, expected]);
+        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn on_nodes(notes: &NotesByNode, is_affected: impl Fn(&Notes) -> bool) -> String
 
 fn out_of_files(notes: &NotesByNode) -> Option<Problem> {
     let summary = format!(
-        "The service has too many open files{}, so deliveries and new connections are delayed.",
+        "The service has too many open files{}, so deliveries are delayed, and new connections can time out.",
         on_nodes(notes, |it| it.is_out_of_files)
     );
     let advice = "Raise its hard limit of open files, such as systemd's LimitNOFILE, and restart it. \

@@ -25,6 +25,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
         let problems = problems.into_iter().filter(|it| it.level >= Level::Warning);
         found.extend(in_scope(problems, Some(&sink.status.name)));
     }
+    sink_problems::heed_shortage(&mut found);
 
     // An incident stays open while its sink is paused, even if only through its tenant or the nodes.
     let paused = sinks.iter().map(|sink| &sink.status);

@@ -216,6 +216,18 @@ fn failing_nodes(sinks: &[&Assessed]) -> Option<Problem> {
     })
 }
 
+/// Withdraws the advice to send more at once while files are short, which would deepen the shortage.
+pub(super) fn heed_shortage(problems: &mut [Problem]) {
+    if problems.iter().all(|it| it.kind != Kind::OutOfFiles) {
+        return;
+    }
+    for problem in problems {
+        if matches!(problem.kind, Kind::SinkLimited | Kind::SinkLagging) {
+            "End the shortage of open files first.".clone_into(&mut problem.advice);
+        }
+    }
+}
+
 /// The sinks whose backlog waits for one of their own limits.
 fn limited(sinks: &[Assessed]) -> Option<Problem> {
     let age = |sink: &Assessed| sink.findings.backlog_ms;
