@@ -47,6 +47,7 @@ pub(super) struct SourceRoute {
     pub(super) signatures: Option<Arc<SignatureHeaders>>,
     pub(super) retry: Option<RetryPolicy>,
     pub(super) event_type: Vec<Field>,
+    pub(super) event_id: Vec<Field>,
     /// A tenant's own sinks do not replace those of this source.
     pub(super) keeps_sinks: bool,
     /// The source has no sinks of its own, and uses those of its only tenant. It is suspended while
@@ -99,6 +100,7 @@ impl RouteTable {
             follows_tenant: false,
             tenant: None,
             event_type: Vec::new(),
+            event_id: Vec::new(),
             is_suspended: false,
             admits_any_tenant: false,
             dead_letters_unreadable: true,
@@ -210,6 +212,7 @@ impl RouteTable {
             signatures: None,
             retry: None,
             event_type: Vec::new(),
+            event_id: Vec::new(),
             keeps_sinks: true,
             follows_tenant: false,
             tenant: Some(tenant_id.into()),
@@ -290,6 +293,15 @@ impl RouteTable {
 pub fn with_sinks_of_tenant(mut table: RouteTable, source_id: &str) -> RouteTable {
     if let Some(route) = table.sources.get_mut(source_id) {
         route.follows_tenant = true;
+    }
+    table
+}
+
+/// Tells an outbox that routes hooks itself where a source that is in the table has their event ids.
+#[must_use]
+pub fn with_event_id(mut table: RouteTable, source_id: &str, fields: Vec<Field>) -> RouteTable {
+    if let Some(route) = table.sources.get_mut(source_id) {
+        route.event_id = fields;
     }
     table
 }

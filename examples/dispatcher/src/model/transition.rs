@@ -69,7 +69,7 @@ impl Transition {
             took: ended.took,
             is_replaced: ended.is_replaced || ended.is_filtered,
             entry,
-            annotations: routed.and_then(request::annotations),
+            annotations: routed.and_then(|hook| request::annotations(hook, None)),
             ..Self::release(
                 delivery.key,
                 lane,
@@ -128,7 +128,7 @@ impl Transition {
                     is_replaced: true,
                     entry: entry.clone(),
                     annotations: hook.and_then(|(hook, routed)| {
-                        request::annotations(&routed.annotate(hook.clone()))
+                        request::annotations(&routed.annotate(hook.clone()), routed.key.as_deref())
                     }),
                     ..released
                 }

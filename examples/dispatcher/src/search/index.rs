@@ -27,7 +27,9 @@ impl Term<'_> {
         let has_hash = and(values, &D::contains("hashes"), Some(bytes.to_vec()));
         let blocks = format!("SELECT block FROM hook_terms WHERE shard = {shard}{has_hash}");
         match self {
-            Self::EventType(_) => format!("{blocks} UNION {}", Self::Unrouted.blocks::<D>(values)),
+            Self::Key(_) | Self::EventType(_) => {
+                format!("{blocks} UNION {}", Self::Unrouted.blocks::<D>(values))
+            }
             _ => blocks,
         }
     }

@@ -26,7 +26,7 @@ pub(super) enum Term<'a> {
     EventType(&'a str),
     Tenant(&'a str),
     Source(&'a str),
-    /// An enqueued hook gets its event type when it is routed, so the block may have any.
+    /// An enqueued hook gets its event id and type when it is routed, so the block may have any.
     Unrouted,
 }
 

@@ -21,7 +21,7 @@ use super::rejected::Rejected;
 use super::report::Read;
 use super::tenants::Tenants;
 use crate::ingest::Source;
-use crate::model::SharedId;
+use crate::model::{SharedId, event_id};
 use crate::routing::unreadable;
 use crate::store::{Kept, Key, NewHook, Position, StoreError};
 
@@ -246,8 +246,7 @@ impl Intake {
         source: Option<&Source>,
         tenants: &Tenants,
     ) -> Result<Routed, SinkError> {
-        let key_fields = source.map_or(&[][..], Source::key_fields);
-        let routed = self.routes.route_with_key(&hook.envelope, key_fields);
+        let routed = self.routes.route(&hook.envelope);
         let mut routed = routed.ok_or_else(|| tenants.no_route(&hook.envelope))?;
         tenants.check_tenant(&hook.envelope, source)?;
         if let Some(only) = hook.only_sink.as_deref() {
@@ -329,7 +328,7 @@ fn new_hook(
         && hook.only_sink.is_none()
     {
         // The key is for consumers. It skips no line, because the input did not ask for that.
-        match source.key_of(&new.envelope, routed.key) {
+        match event_id::of_hook(&new.envelope, &source.event_id()) {
             Some(key) => new.envelope = new.envelope.with_dedupe_key(key),
             None => warnings.warn("dedupe_key", NO_EVENT_ID),
         }

@@ -14,7 +14,7 @@ on_both_stores!(
     a_known_id_is_a_duplicate,
     an_id_of_another_tenant_is_an_error_that_changes_nothing,
     one_of_several_concurrent_duplicates_is_new,
-    a_duplicate_requeues_dead_and_discarded_deliveries,
+    a_duplicate_requeues_a_dead_letter_unless_it_was_discarded,
     a_hook_is_rejected_if_its_tenant_has_ended_since_it_arrived,
     a_hook_is_rejected_if_its_source_has_changed_since_it_was_verified,
 );
@@ -94,23 +94,25 @@ async fn one_of_several_concurrent_duplicates_is_new(store: Fixture) {
     }
 }
 
-async fn a_duplicate_requeues_dead_and_discarded_deliveries(store: Fixture) {
+async fn a_duplicate_requeues_a_dead_letter_unless_it_was_discarded(store: Fixture) {
     let original = hook();
     let id = store
         .add_ended(with_key(copy(&original), "event", HOUR), dead())
         .await;
-    for is_discarded in [false, true] {
-        for duplicate in [with_key(hook(), "event", HOUR), copy(&original)] {
-            if is_discarded {
-                assert_eq!(store.discard(&Filter::default()).await.unwrap(), 1);
-            }
-            assert_eq!(store.insert(duplicate).await.unwrap(), Kept::Repeat(id));
-            let due = store.claim(1).await;
-            assert_eq!((ids(&due), due[0].tries.attempts), (vec![id], 0));
-            store.settle(due, dead()).await;
-        }
+    let duplicates = || [with_key(hook(), "event", HOUR), copy(&original)];
+    for duplicate in duplicates() {
+        assert_eq!(store.insert(duplicate).await.unwrap(), Kept::Repeat(id));
+        let due = store.claim(1).await;
+        assert_eq!((ids(&due), due[0].tries.attempts), (vec![id], 0));
+        store.settle(due, dead()).await;
     }
     store.expect_counts(0, 0, 1).await;
+
+    assert_eq!(store.discard(&Filter::default()).await.unwrap(), 1);
+    for duplicate in duplicates() {
+        assert_eq!(store.insert(duplicate).await.unwrap(), Kept::Repeat(id));
+    }
+    store.expect_counts(0, 0, 0).await;
 }
 
 /// A hook of `acme` with a dedupe key, as ingest stores it.

@@ -1,5 +1,5 @@
 -- The schema that the migrations in this folder produce. It is for reading, and is never run.
--- Version 14, without privileges. Every object is in the schema `dispatch`.
+-- Version 15, without privileges. Every object is in the schema `dispatch`.
 --
 -- Generated: do not edit. To regenerate it:
 --   UPDATE_SCHEMA=1 scripts/with_postgres.sh cargo test --lib schema_sql_is_current -- --include-ignored
@@ -662,8 +662,11 @@ CREATE FUNCTION annotate_hook(hook bigint, members text)
  RETURNS void
  LANGUAGE plpgsql
 AS $$
+DECLARE
+    -- A member must not occur twice. Spaces replace this one, so the request grows by `members` alone.
+    obsolete text := CASE WHEN members LIKE '"dedupe_key":%' THEN '"dedupe_key" : null, ' ELSE '' END;
 BEGIN
-    UPDATE dispatch.hooks SET request = '{' || members || substr(request, 2)
+    UPDATE dispatch.hooks SET request = '{' || members || replace(substr(request, 2), obsolete, repeat(' ', length(obsolete)))
     WHERE seq = hook AND members IS NOT NULL AND request !~ '"(event_type|skipped_sinks)":';
     IF FOUND THEN
         INSERT INTO dispatch.hook_bytes SELECT dispatch.day_of(hook), octet_length(members)
@@ -908,13 +911,13 @@ BEGIN
         RETURNING seq, tenant)
     SELECT array_agg(seq), array_agg(tenant) INTO numbers, tenants FROM inserted;
 
-    -- As over HTTP, a duplicate requeues the dead-lettered and discarded deliveries of its hook.
+    -- As over HTTP, a duplicate requeues the dead letters of its hook.
     IF duplicates IS NOT NULL THEN
         RETURN QUERY
         WITH changed AS (
             UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL,
                 origin = CASE origin WHEN 5 THEN 1 ELSE origin END
-            WHERE state IN (2, 3) AND origin <> 2 AND NOT (origin = 5 AND delivered_at IS NOT NULL)
+            WHERE state = 2 AND origin <> 2 AND NOT (origin = 5 AND delivered_at IS NOT NULL)
                 AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
             RETURNING sink, tenant, due, hook),
         marked AS (

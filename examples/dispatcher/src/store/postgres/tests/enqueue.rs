@@ -108,10 +108,15 @@ async fn a_duplicate_takes_no_lock_and_requeues_dead_letters() {
     assert_eq!(db.bodies().await, ["a", "b"]);
     assert_eq!(db.count("deliveries WHERE state = 0").await, 2);
 
-    db.run("UPDATE deliveries SET state = 3, origin = 2").await;
-    db.run(&format!("{}; SELECT drain_inbox()", keyed("a")))
-        .await;
-    assert_eq!(db.count("deliveries WHERE state = 0").await, 0, "an export");
+    for (what, columns) in [
+        ("a discarded dead letter", "state = 3"),
+        ("an export", "state = 2, origin = 2"),
+    ] {
+        db.run(&format!("UPDATE deliveries SET {columns}")).await;
+        db.run(&format!("{}; SELECT drain_inbox()", keyed("a")))
+            .await;
+        assert_eq!(db.count("deliveries WHERE state = 0").await, 0, "{what}");
+    }
 
     // A batch of duplicates is progress, or the hooks behind it would wait for the next poll.
     let node = db.node().await;

@@ -23,7 +23,7 @@ async fn the_migration_blocks_no_application_and_loses_no_enqueued_hook() {
             .run("SELECT enqueue('orders', 'acme', '3'); COMMIT")
             .await;
     });
-    assert_eq!(version, Ok(14));
+    assert_eq!(version, Ok(15));
     db.run("SELECT drain_inbox()").await;
     let mut bodies = db.bodies().await;
     bodies.sort();
@@ -156,7 +156,7 @@ async fn the_migration_keeps_a_grant_to_public_and_waits_for_vacuum_without_bloc
             .await;
         vacuum.run("COMMIT").await;
     });
-    assert_eq!(version, Ok(14));
+    assert_eq!(version, Ok(15));
     assert_eq!(db.bodies().await, ["1"]);
 }
 

@@ -22,12 +22,10 @@ pub(super) enum Cause {
 }
 
 impl Model {
-    /// A duplicate requeues the dead letters of its original, including discarded ones.
+    /// A duplicate requeues the dead letters of its original.
     pub(super) fn redeliver(&mut self, id: HookId, choices: &mut Choices) {
         if self.hooks.contains_key(&id) {
-            let is_wanted = |it: &Delivery| {
-                (it.state.is_dead() || it.state == State::Discarded) && !it.is_export()
-            };
+            let is_wanted = |it: &Delivery| it.state.is_dead() && !it.is_export();
             self.requeue_all(id, is_wanted, Cause::Duplicate, choices);
             self.update(id, |hook, _| hook.is_live = true);
         }
