@@ -107,6 +107,10 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
             "the source cannot be loaded",
             "If `dispatcher tenants list --broken` still lists it, repair its definition.",
         ),
+        "source_changing" => (
+            "the source changed repeatedly while they were being stored",
+            "Their senders should retry them. Change the source less often.",
+        ),
         "tenant_deleted" => (
             "their tenant was deleted",
             "Stop the deleted tenant's senders.",

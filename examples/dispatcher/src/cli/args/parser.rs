@@ -12,7 +12,26 @@ use super::resend::ResendArgs;
 use super::{Cli, Command, DEFAULT_CONFIG, Operate, help};
 
 pub(crate) fn command() -> clap::Command {
-    help::complete(Cli::command().mut_subcommand("resend", ResendArgs::augment))
+    let command = Cli::command().mut_subcommand("resend", ResendArgs::augment);
+    help::complete(with_hyphenated_names(command))
+}
+
+/// Lets the names in suggested commands begin with a hyphen. A command that creates or deletes
+/// something needs `--` before such a name, so that it never acts on a mistyped option.
+fn with_hyphenated_names(command: clap::Command) -> clap::Command {
+    let is_resume = command.get_name() == "resume";
+    command
+        .mut_args(|arg| {
+            let is_name = match arg.get_long() {
+                Some(option) => matches!(option, "tenant" | "sink" | "source"),
+                None => is_resume,
+            };
+            match is_name {
+                true => arg.allow_hyphen_values(true),
+                false => arg,
+            }
+        })
+        .mut_subcommands(with_hyphenated_names)
 }
 
 /// Parses the program's arguments.

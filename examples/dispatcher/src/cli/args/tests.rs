@@ -33,3 +33,20 @@ fn the_first_page_lists_every_command_once() {
         assert_eq!(page.matches(&format!("\n  {name} ")).count(), 1, "{name}");
     }
 }
+
+#[test]
+fn a_suggested_command_accepts_a_name_that_begins_with_a_hyphen() {
+    for (line, is_valid) in [
+        ("tenants resume -Xk3 --url localhost:1", true),
+        ("tenants resume --dry-run -Xk3", true),
+        ("resume -Xk3:main", true),
+        ("lanes --tenant -Xk3 --sink -Xk3:main", true),
+        ("tenants delete -- -Xk3", true),
+        ("tenants delete --erse", false),
+        ("tenants set --resue sinks.json", false),
+    ] {
+        let words = ["dispatcher"].into_iter().chain(line.split(' '));
+        let parsed = command().try_get_matches_from(words);
+        assert_eq!(parsed.is_ok(), is_valid, "{line}");
+    }
+}
