@@ -1,6 +1,6 @@
 //! Evaluates a parsed filter in three-valued logic.
 
-use crate::field::{Field, FieldValue, media_type};
+use crate::field::{Field, FieldValue, Fields, media_type};
 
 /// The result of a filter for one hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,22 @@ pub(super) enum Subject {
     Field(Field),
 }
 
+impl Subject {
+    pub(super) fn read<'a>(
+        &self,
+        fields: &'a Fields<'_>,
+        tenant: Option<&'a str>,
+        event_type: &'a FieldValue<'_>,
+    ) -> FieldValue<'a> {
+        match self {
+            Self::EventType => event_type.borrowed(),
+            Self::Tenant => tenant.or(Some("default")).into(),
+            Self::ContentType => fields.content_type().into(),
+            Self::Field(field) => fields.get(field),
+        }
+    }
+}
+
 /// The test of a condition. `neq`, `not_in` and `exists = false` are parsed as negations of these.
 #[derive(PartialEq, Eq)]
 pub(super) enum Predicate {
@@ -75,6 +91,23 @@ impl Expression {
                 }
                 predicate.evaluate(subject, &value)
             }
+        }
+    }
+
+    /// Evaluates it for a hook without an event type. A comparison of that type is undecided, unless
+    /// it is negated.
+    pub(super) fn evaluate_untyped<'a>(
+        &self,
+        read: &dyn Fn(&Subject) -> FieldValue<'a>,
+    ) -> Verdict {
+        let evaluate = |operand: &Self| operand.evaluate_untyped(read);
+        match self {
+            Self::All(operands) => combine(operands.iter().map(evaluate), Verdict::NoMatch),
+            Self::Any(operands) => combine(operands.iter().map(evaluate), Verdict::Match),
+            Self::Condition(Subject::EventType, predicate) if *predicate != Predicate::Exists => {
+                Verdict::Undecided
+            }
+            _ => self.evaluate(read, &|_| {}),
         }
     }
 }

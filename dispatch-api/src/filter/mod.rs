@@ -29,7 +29,8 @@ use serde_json::Value;
 
 pub use self::expression::Verdict;
 use self::expression::{Expression, Subject};
-use crate::field::{Field, FieldValue, Fields};
+use crate::contract::envelope::Envelope;
+use crate::field::{BodyError, Field, FieldValue, Fields};
 use crate::plugin::options::Problems;
 
 /// A condition on a hook. Cheap to clone.
@@ -83,6 +84,17 @@ impl Filter {
         self.0.subjects.contains(&Subject::EventType)
     }
 
+    /// Whether the filter rejects every hook that has no event type.
+    #[must_use]
+    pub fn requires_event_type(&self) -> bool {
+        let read = |subject: &Subject| match subject {
+            Subject::EventType => FieldValue::Missing,
+            // This stands for any value.
+            _ => FieldValue::Unreadable(BodyError::Malformed),
+        };
+        self.0.expression.evaluate(&read, &|_| {}) == Verdict::NoMatch
+    }
+
     /// Whether the filter reads the tenant.
     #[must_use]
     pub fn uses_tenant(&self) -> bool {
@@ -110,12 +122,7 @@ impl Filter {
         event_type_fields: &[Field],
         lacks_text: &dyn Fn(&Field),
     ) -> Verdict {
-        let read = |subject: &Subject| match subject {
-            Subject::EventType => event_type.borrowed(),
-            Subject::Tenant => tenant.or(Some("default")).into(),
-            Subject::ContentType => fields.content_type().into(),
-            Subject::Field(field) => fields.get(field),
-        };
+        let read = |subject: &Subject| subject.read(fields, tenant, event_type);
         let report = |subject: &Subject| match subject {
             Subject::Field(field) => lacks_text(field),
             Subject::EventType => event_type_fields.iter().for_each(lacks_text),
@@ -123,6 +130,14 @@ impl Filter {
         };
 
         self.0.expression.evaluate(&read, &report)
+    }
+
+    /// Whether the filter might select this untyped hook if it had an event type, and does not
+    /// exclude it on purpose, with `exists` or `not`.
+    pub(crate) fn misses_event_type(&self, hook: &Envelope) -> bool {
+        let fields = Fields::of(hook, self.fields());
+        let read = |it: &Subject| it.read(&fields, hook.tenant_id(), &FieldValue::Missing);
+        self.0.expression.evaluate_untyped(&read) == Verdict::Undecided
     }
 }
 

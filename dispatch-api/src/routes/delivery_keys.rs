@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use super::concurrency::Concurrency;
 use super::options::{DeliveryOptions, OrderingKey};
 use crate::field::Field;
+use crate::plugin::options::problems::add_hazard;
 use crate::plugin::options::suggest_keys;
 use crate::plugin::{HostServices, OptionsSchema, Problems, read_options};
 use crate::support::rate_limit::RateLimit;
@@ -135,10 +136,9 @@ impl RawOrderingKey {
         let field = match (self.header, self.json) {
             (Some(name), None) => problems.ok_at("ordering_key.header", Field::header(&name)),
             (None, Some(path)) => match Field::json(&path) {
-                // Accept any non-empty names between the dots, with a warning, because a JSON body
-                // may have members with such names.
+                // A stored sink reads any non-empty names between the dots literally.
                 Err(error) if !path.starts_with("$.") && !path.split('.').any(str::is_empty) => {
-                    problems.warn("ordering_key.json", error);
+                    add_hazard(problems, "ordering_key.json", error);
                     Some(Field::Json(path))
                 }
                 field => problems.ok_at("ordering_key.json", field),

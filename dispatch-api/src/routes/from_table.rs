@@ -10,6 +10,7 @@ use super::sink::NamedSink;
 use crate::contract::sink::Sink;
 use crate::filter::Filter;
 use crate::plugin::built::Identity;
+use crate::plugin::options::problems::take_hazards;
 use crate::plugin::options::{split_kind, suggest_keys};
 use crate::plugin::{BuildError, BuiltSink, HostServices, OptionsSchema, Problems, Registry};
 
@@ -53,6 +54,8 @@ impl NamedSink {
 
         let delivery = DeliveryKeys::extract(&mut options, schema, &mut problems);
         let filter = take_filter(&mut options, schema, &mut problems);
+        let hazards = take_hazards(&mut problems);
+        problems.add_all_under("", hazards);
         let services = DeliveryKeys::services_for(&delivery, services);
 
         let mut sink = match build(name.into(), kind, options, registry, services) {

@@ -142,7 +142,6 @@ async fn a_discarded_send_is_logged_if_it_lacks_a_field_that_a_filter_reads() {
     for (field, event_type, stored, warnings) in [
         ("event_type", Some("paid"), 2, 0),
         ("event_type", Some("refunded"), 0, 0),
-        ("event_type", None, 0, 1),
         ("header.kind", Some("paid"), 0, 1),
         ("json.kind", None, 0, 0),
     ] {
@@ -167,5 +166,37 @@ async fn a_discarded_send_is_logged_if_it_lacks_a_field_that_a_filter_reads() {
             warnings,
             "{field}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_untyped_send_fails_if_only_its_missing_type_keeps_it_from_every_sink() {
+    let (paid, typed) = (
+        json!({"event_type": "paid"}),
+        json!({"event_type": {"exists": true}}),
+    );
+    for (filter, stored, is_error, is_required) in [
+        (paid.clone(), 0, true, true),
+        (json!({"event_type": {"prefix": "p"}}), 0, true, true),
+        (json!({"all": [paid, {"tenant": "acme"}]}), 0, true, true),
+        (json!({"any": [paid, {"tenant": "other"}]}), 0, true, false),
+        (json!({"any": [paid, {"tenant": "acme"}]}), 1, false, false),
+        (json!({"all": [paid, {"tenant": "other"}]}), 0, false, true),
+        (json!({"all": [paid, typed]}), 0, false, true),
+        (typed.clone(), 0, false, true),
+        (json!({"not": paid}), 1, false, false),
+        (json!({"event_type": {"neq": "paid"}}), 1, false, false),
+    ] {
+        let (sink, parsed) = (RecordingSink::new(), Filter::parse(&filter).unwrap());
+        assert_eq!(parsed.requires_event_type(), is_required, "{filter}");
+        let filtered = sink.named("main").with_filter(parsed);
+        let table = RouteTable::new().with_source("shop", [filtered], Default::default());
+        let sender = Sender::for_routes(TenantRoutes::new(table), "shop");
+
+        let sent = sender.send(Outgoing::text("x").tenant("acme")).await;
+
+        let code = sent.as_ref().err().map(|error| error.code());
+        assert_eq!(code, is_error.then_some("MissingEventType"), "{filter}");
+        assert_eq!(sink.hooks().len(), stored, "{filter}");
     }
 }

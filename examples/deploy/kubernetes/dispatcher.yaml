@@ -26,8 +26,6 @@ data:
     # For your own consumers: this token reads the bodies of every tenant.
     # They fetch bodies from http://dispatcher:4001, or from your public host name.
     auth.tokens = [{ id = "consumers", token = "${CLAIMS_TOKEN}" }]
-    # With store.keep, 18 days: 4 in a queue and 14 in its dead-letter queue.
-    redeem_grace_ms = "15d"
 
     [managed_sinks]
     # A sink added through the API needs its own keys, or a role with an external id.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use dispatch_api::__private::Concurrency;
+use dispatch_api::__private::{Concurrency, take_hazards};
 use dispatch_api::plugin::{Fingerprint, HostServices, Problems, Registry, read_options};
 use host_common::claim_check::ObjectClaimCheck;
 use host_common::document::Document;
@@ -192,6 +192,9 @@ impl ConfigFile {
         routes.set_sinks(&built);
         let notify = raw.notify.map(|it| it.validate(&built, &routes, problems));
         mistakes::warn_of_routes(&built, &routes, notify.as_ref(), problems);
+
+        let hazards = take_hazards(problems);
+        problems.add_all_under("", hazards);
 
         let definitions = Definitions {
             registry: factory.registry.clone(),

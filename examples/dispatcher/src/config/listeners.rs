@@ -17,6 +17,8 @@ use crate::http::auth::{Access, Mode};
 use crate::http::grant::Grant;
 
 const MIN_TOKEN_LENGTH: usize = 16;
+/// With the default `store.keep`, 14 days in a FIFO queue and 14 in its dead-letter queue.
+const REDEEM_GRACE_MS: u64 = 25 * 24 * 60 * 60 * 1_000;
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -48,8 +50,8 @@ pub(super) struct RawClaimCheck {
     /// Implies `auth.mode = "none"` while there are no tokens, and allows it on a non-loopback
     /// address. Use it only behind an authenticating proxy. Default false.
     allow_insecure: bool,
-    /// How long a body is retained beyond `store.keep`, in milliseconds. Default 86400000
-    /// (24 hours).
+    /// How long a body is retained beyond `store.keep`, in milliseconds. Default 2160000000
+    /// (25 days), which outlasts an SQS queue and its dead-letter queue together.
     redeem_grace_ms: Option<u64>,
     /// Authentication of consumers. The tokens of `admin.auth` are also accepted, unless their
     /// `scopes` lack `claims:read`. The gateway requires a token in either table, `auth.mode` or
@@ -229,7 +231,7 @@ impl RawClaimCheck {
             bodies: Arc::new(problems.ok_at("claim_check.url", bodies)?),
             address: SocketAddr::new(ip, self.port.unwrap_or(4001)),
             access,
-            redeem_grace: Duration::from_millis(self.redeem_grace_ms.unwrap_or(86_400_000)),
+            redeem_grace: Duration::from_millis(self.redeem_grace_ms.unwrap_or(REDEEM_GRACE_MS)),
             keep,
             folder: folder.and_then(|url| url.to_file_path().ok()),
         })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::__private::with_signature_headers;
+use dispatch_api::__private::{add_hazard, with_event_id, with_signature_headers};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{Problems, read_options, unknown};
@@ -23,6 +23,15 @@ use crate::routing::{Addresses, File, RenameCache};
 pub(super) const NO_SINKS: &str = "name at least one sink";
 pub(crate) const NO_EVENT_TYPE: &str =
     "tests `event_type`, which these hooks never have; set `event_type` on their source";
+
+/// Whether the hooks that reach a list of sinks can have an event type.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EventTypes {
+    Read,
+    /// The list belongs to a tenant, which may yet get a source that reads them.
+    NotYet,
+    Never,
+}
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -108,7 +117,7 @@ pub(crate) struct FileRoutes {
     addresses: Addresses,
     pub(crate) renames: RenameCache,
     /// Whether any source has an event type.
-    pub(super) has_event_type: bool,
+    has_event_type: bool,
     /// Whether any source says how requests to its URL are verified, which only a service needs.
     pub(crate) has_verified_source: bool,
     /// The only tenant of each routed sink, or `None` if it may have several.
@@ -166,9 +175,9 @@ impl FileRoutes {
 
         let routed = under(&path, problems, |problems| {
             let mut own = Vec::new();
-            let routed = route_source(id, raw, defaults, problems, |has_event_type, problems| {
-                self.has_event_type |= has_event_type;
-                own = resolve_sinks(&raw.sinks, sinks, has_event_type, problems);
+            let routed = route_source(id, raw, defaults, problems, |event_types, problems| {
+                self.has_event_type |= event_types == EventTypes::Read;
+                own = resolve_sinks(&raw.sinks, sinks, event_types, problems);
                 own.clone()
             });
             warn_of_expiry(
@@ -202,13 +211,14 @@ impl FileRoutes {
         problems.check_name(&path, id);
 
         let expiring_header = self.expiring_header(id).map(str::to_owned);
+        let event_types = self.event_types_of_tenant();
         let tenant = self.tenants.entry(id.to_owned()).or_default();
         tenant.is_declared = true;
 
         let route = match &raw.sinks {
             Some(entries) => {
                 let own = under(&path, problems, |problems| {
-                    let own = resolve_sinks(entries, sinks, self.has_event_type, problems);
+                    let own = resolve_sinks(entries, sinks, event_types, problems);
                     warn_of_expiry(expiring_header.as_deref(), unsigned(&own, sinks), problems);
                     own
                 });
@@ -222,6 +232,13 @@ impl FileRoutes {
         };
         self.table = std::mem::take(&mut self.table).merge(route.clone());
         self.tenants.entry(id.to_owned()).or_default().route = route;
+    }
+
+    pub(super) fn event_types_of_tenant(&self) -> EventTypes {
+        match self.has_event_type {
+            true => EventTypes::Read,
+            false => EventTypes::NotYet,
+        }
     }
 
     /// A timestamped signature that one of the file's sources forwards to this tenant's sinks.
@@ -259,13 +276,17 @@ pub(super) fn route_source(
     raw: &RawSource,
     defaults: &SourceDefaults,
     problems: &mut Problems,
-    sinks: impl FnOnce(bool, &mut Problems) -> Vec<NamedSink>,
+    sinks: impl FnOnce(EventTypes, &mut Problems) -> Vec<NamedSink>,
 ) -> RoutedSource {
     let mut source = raw.validate(id, problems);
     source.check_public_url(&defaults.http, problems);
     source.check_retention(defaults.keep, problems);
 
-    let sinks = sinks(!source.event_type().is_empty(), problems);
+    let event_types = match source.event_type() {
+        [] => EventTypes::Never,
+        _ => EventTypes::Read,
+    };
+    let sinks = sinks(event_types, problems);
     let forwarding = header_forwarding(raw.forward_headers.as_ref(), problems);
     source.headers.forwarding = forwarding.clone();
     source.headers.private = Arc::clone(&defaults.private_headers);
@@ -273,6 +294,7 @@ pub(super) fn route_source(
     let mut route = RouteTable::new()
         .with_source(id, sinks, forwarding)
         .with_event_type(id, source.event_type().iter().cloned());
+    route = with_event_id(route, id, source.event_id());
     if let Some(signatures) = &source.headers.signatures {
         route = with_signature_headers(route, id, Arc::clone(signatures));
     }
@@ -302,7 +324,7 @@ pub(super) fn route_source(
 fn resolve_sinks(
     entries: &[Value],
     sinks: &BTreeMap<String, ConfiguredSink>,
-    has_event_type: bool,
+    event_types: EventTypes,
     problems: &mut Problems,
 ) -> Vec<NamedSink> {
     if entries.is_empty() {
@@ -315,7 +337,7 @@ fn resolve_sinks(
         let RawSinkReference { name, filter } =
             under(&path, problems, |problems| read_reference(entry, problems));
         let filter = under(&path, problems, |problems| {
-            read_filter(filter, has_event_type, problems)
+            read_filter(filter, event_types, problems)
         });
 
         match sinks.get(&name) {
@@ -361,13 +383,15 @@ fn read_reference(entry: &Value, problems: &mut Problems) -> RawSinkReference {
 
 pub(super) fn read_filter(
     value: Option<Value>,
-    has_event_type: bool,
+    event_types: EventTypes,
     problems: &mut Problems,
 ) -> Option<Filter> {
     let filter = Filter::parse(&value.filter(|value| !value.is_null())?)
         .map_err(|found| problems.add_all_under("filter", found))
         .ok()?;
-    if filter.uses_event_type() && !has_event_type {
+    if event_types == EventTypes::Never && filter.requires_event_type() {
+        add_hazard(problems, "filter", NO_EVENT_TYPE);
+    } else if event_types != EventTypes::Read && filter.uses_event_type() {
         problems.warn("filter", NO_EVENT_TYPE);
     }
     Some(filter)

@@ -3,20 +3,19 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use dispatch_api::__private::add_hazard;
+use dispatch_api::Field;
 use dispatch_api::plugin::Problems;
-use dispatch_api::{Envelope, Field};
 use hyper::header::{HeaderMap, HeaderName};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
 
 use super::options::{OneOrMany, header_name};
 use super::request::header_text;
+use crate::model::event_id;
 
 const DEFAULT_TTL_SECONDS: u64 = 72 * 3_600;
 const MAX_TTL_SECONDS: u64 = 366 * 86_400;
-/// A longer key is stored as its digest.
-const MAX_KEY_BYTES: usize = 200;
 
 const ONE_LOCATION: &str = "expected one of `header` and `json`";
 
@@ -67,8 +66,8 @@ impl RawDedupe {
 
         let body_fields = paths.iter().map(|path| {
             Field::json(path).unwrap_or_else(|error| {
-                // Earlier releases start with any path.
-                problems.warn("json", format!("{error}; duplicates may go undetected"));
+                // A stored source reads such a path literally.
+                add_hazard(problems, "json", error);
                 Field::Json(path.clone())
             })
         });
@@ -86,34 +85,17 @@ impl RawDedupe {
 impl Dedupe {
     /// The dedupe key, given the value found for `body_fields`.
     pub(super) fn key(&self, headers: &HeaderMap, from_body: Option<String>) -> Option<String> {
-        self.key_by(|name| headers.get(name).map(header_text), from_body)
+        let values = self.headers.iter().filter_map(|name| headers.get(name));
+        let from_header = values.map(header_text).find(|value| !value.is_empty());
+        let id = from_header.map(Cow::into_owned).or(from_body);
+        id.map(event_id::bounded)
     }
 
-    /// The same for a hook that did not arrive as a request.
-    pub(super) fn key_of(&self, hook: &Envelope, from_body: Option<String>) -> Option<String> {
-        let header = |name: &HeaderName| {
-            let mut headers = hook.headers().iter();
-            let header = headers.find(|it| it.name().eq_ignore_ascii_case(name.as_str()))?;
-            // HTTP strips this white space.
-            Some(header.value().trim_matches([' ', '\t']).into())
-        };
-        self.key_by(header, from_body)
-    }
-
-    fn key_by<'a>(
-        &self,
-        header: impl Fn(&HeaderName) -> Option<Cow<'a, str>>,
-        from_body: Option<String>,
-    ) -> Option<String> {
-        let mut values = self.headers.iter().filter_map(header);
-        let key = match values.find(|value| !value.is_empty()) {
-            Some(value) => value.into_owned(),
-            None => from_body?,
-        };
-        match key.len() > MAX_KEY_BYTES {
-            true => Some(format!("sha256:{}", hex::encode(Sha256::digest(key)))),
-            false => Some(key),
-        }
+    /// The headers and the body fields.
+    pub(super) fn fields(&self) -> Vec<Field> {
+        let headers = self.headers.iter();
+        let headers = headers.map(|name| Field::Header(name.to_string()));
+        headers.chain(self.body_fields.iter().cloned()).collect()
     }
 }
 

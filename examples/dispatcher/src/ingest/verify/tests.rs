@@ -1,5 +1,6 @@
 use std::io::Write as _;
 
+use dispatch_api::__private::take_hazards;
 use dispatch_api::plugin::read_options;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -222,8 +223,8 @@ fn a_source_that_cannot_work_is_rejected_with_the_key_and_the_cause() {
 }
 
 #[test]
-fn keys_beside_type_none_only_get_a_warning() {
-    for (keys, warnings) in [
+fn keys_beside_type_none_are_hazards_with_which_a_stored_source_loads() {
+    for (keys, hazards) in [
         ("", 0),
         ("verify.comment = 'off'", 1),
         ("verify.secret = 1; verify.hash = 'md5'", 1),
@@ -235,7 +236,11 @@ fn keys_beside_type_none_only_get_a_warning() {
         let raw: RawSource = read_options(&toml::from_str(&text).unwrap(), &mut problems);
         assert!(raw.validate("test", &mut problems).verifier.is_none());
         assert!(problems.is_empty(), "{keys}: {problems}");
-        assert_eq!(problems.warnings().count(), warnings, "{keys}");
+        assert_eq!(
+            take_hazards(&mut problems).iter().count(),
+            hazards,
+            "{keys}"
+        );
     }
 }
 

@@ -7,6 +7,7 @@ mod destinations;
 mod embedder;
 pub(crate) mod fixture;
 mod following;
+mod ignored;
 mod inbox;
 mod mistakes;
 mod names;
