@@ -341,9 +341,17 @@ impl Capacity {
 mod tests {
     use super::*;
 
+    /// The default capacity of a process with enough files.
+    fn usual() -> Capacity {
+        Capacity::new(&DispatchSettings {
+            max_inflight: 4_096.try_into().unwrap(),
+            ..DispatchSettings::default()
+        })
+    }
+
     #[test]
     fn each_class_leaves_claims_to_the_quicker_ones() {
-        let (mut capacity, sink) = (Capacity::new(&DispatchSettings::default()), "main".into());
+        let (mut capacity, sink) = (usual(), "main".into());
         let mut fill = |class| {
             let mut windows = Windows::uniform(PREFETCH);
             windows.default.class = class;
@@ -362,7 +370,7 @@ mod tests {
 
     #[test]
     fn full_budgets_leave_a_fast_lane_more_than_a_share_of_the_reserve() {
-        let mut capacity = Capacity::new(&DispatchSettings::default());
+        let mut capacity = usual();
         let [(_, failing), (_, slow), _] = SHARES;
         capacity.held.deliveries = capacity.max.deliveries * (failing + slow) / 8;
         assert_eq!(capacity.room("healthy", "").deliveries, 256);
@@ -370,7 +378,7 @@ mod tests {
 
     #[test]
     fn the_reserve_stays_within_the_limits_of_the_sink_and_the_node() {
-        let mut capacity = Capacity::new(&DispatchSettings::default());
+        let mut capacity = usual();
         let mebibytes = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|sink| {
             for tenant in (0..200).map(|number| number.to_string()) {
                 while capacity.room(sink, &tenant).fitting() > 0 {

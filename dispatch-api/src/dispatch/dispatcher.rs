@@ -53,8 +53,8 @@ use crate::support::stop::Stop;
 ///   timeouts.
 /// - **Many tenants hang at their own destinations.** If they all begin at once, as after a restart
 ///   with a backlog, their first requests can fill the limits of [`DispatchSettings`]. Other hooks
-///   then wait for at most one request timeout. With the service's defaults, that takes more than 40
-///   tenants, or hooks so large that one of each tenant adds up to more than 16 MB.
+///   then wait for at most one request timeout. With a `max_inflight` of 4,096, that takes more than
+///   40 tenants, or hooks so large that one of each tenant adds up to more than 16 MB.
 ///
 /// # Shutdown
 ///

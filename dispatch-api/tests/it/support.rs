@@ -172,9 +172,14 @@ impl Clock for PausedClock {
 }
 
 pub(crate) fn settings() -> DispatchSettings {
-    let mut settings = DispatchSettings::default();
+    let mut settings = default_settings();
     settings.retry.jitter = false;
-    // The default depends on the caller's limit of open files.
+    settings
+}
+
+/// The defaults of a process with enough files, whatever the limit of this one is.
+pub(crate) fn default_settings() -> DispatchSettings {
+    let mut settings = DispatchSettings::default();
     settings.max_inflight = NonZeroUsize::new(4_096).unwrap();
     settings
 }

@@ -7,7 +7,7 @@
 //! | The ingest listener | The rest | 256 |
 //!
 //! The default of `max_inflight` keeps the busy connections within their share, and the sinks close
-//! idle ones to make room. A delivery that still gets no file is deferred.
+//! idle ones to make room.
 
 use std::sync::Arc;
 use std::time::Duration;

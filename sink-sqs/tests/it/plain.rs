@@ -6,7 +6,7 @@ use std::time::Duration;
 use dispatch_api::message::{Format, HeaderForwarding};
 use dispatch_api::plugin::BuiltSink;
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
-use dispatch_api::{Outgoing, Sender};
+use dispatch_api::{Envelope, Outgoing, Sender};
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 use sink_sqs::SqsSink;
@@ -161,7 +161,9 @@ fn only_the_attributes_of_the_library_yield_to_a_raw_body() {
         (&plain, 967, Ok(1_000)),
         (&plain, 968, Ok(983)),
     ] {
-        let hook = envelope_of("x".repeat(length)).with_trace("p", None);
+        // A tenant would add attributes that do not yield.
+        let hook = Envelope::new(envelope_of("").id(), "harbor", 0, "x".repeat(length))
+            .with_trace("p", None);
         let size = sink.preflight(&hook, &ctx);
         assert_eq!(size.as_ref().copied().map_err(|it| it.code()), expected);
     }

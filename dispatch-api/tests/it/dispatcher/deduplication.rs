@@ -18,9 +18,9 @@ const A_1: &str = ":sink:0e9c3156ac694b08";
 const B_2: &str = ":sink:ce37b5cd602ac27c";
 const C_2: &str = ":sink:d564132771a4ef8b";
 /// The same with a tenant, which an outbox without unique ids adds.
-const ACME_A_1: &str = ":sink:1";
-const ACME_B_2: &str = ":sink:2";
-const GLOBEX: &str = ":sink:3";
+const ACME_A_1: &str = ":sink:08ba06d81a9c220b";
+const ACME_B_2: &str = ":sink:72bd6b650c17e8a0";
+const GLOBEX: &str = ":sink:a487d3c3d433aa97";
 
 /// A sink that fails each first attempt, and records the suffix of every deduplication id.
 #[derive(Debug)]

@@ -67,7 +67,7 @@ async fn endpoints_that_hang_leave_files_for_the_listener_and_for_another_tenant
     for tenant in 0..TENANTS {
         config += &format!(
             "[sinks.s{tenant}]\nkind = 'http'\nurl = '{url}/{tenant}'\nallow_private = true\n\
-             timeout_ms = 600000\n[tenants.t{tenant}]\nsinks = ['s{tenant}']\n"
+             timeout_ms = 300000\n[tenants.t{tenant}]\nsinks = ['s{tenant}']\n"
         );
     }
     let workplace = Workplace::new(&config);

@@ -177,8 +177,7 @@ async fn each_sink_of_a_route_stores_its_copy(context: &Context<'_>) -> Checked 
 
 async fn each_destination_stores_its_copy(context: &Context<'_>) -> Checked {
     let envelope = context.envelope();
-    for _ in 0..2 {
-        let producer = context.producer().await?;
+    for producer in &[context.producer().await?, context.producer().await?] {
         producer.deliver_ok(&envelope).await?;
         producer.wait_for(1).await?;
 

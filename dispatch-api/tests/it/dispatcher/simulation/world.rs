@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
+use dispatch_api::dispatch::{Dispatcher, Stop};
 use dispatch_api::message::{HeaderField, HeaderForwarding};
 use dispatch_api::plugin::{DrainReport, HostServices};
 use dispatch_api::routes::{
@@ -19,7 +19,9 @@ use super::outbox::{BULK, OWN, RENAMED, SHARED, SimulatedOutbox};
 use super::scenario::{Action, BURST, OWNER, Scenario};
 use super::sink::{Connection, SimulatedSink};
 use super::trace::{Destination, Hook, Operation, Recorder, Trace};
-use crate::support::{SECOND, Scripted, built_from, hook, named, services, stored, table};
+use crate::support::{
+    SECOND, Scripted, built_from, default_settings, hook, named, services, stored, table,
+};
 
 const TIME_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
@@ -164,7 +166,7 @@ impl Process {
             Arc::clone(outbox),
             Arc::clone(&routes),
             services.clone(),
-            DispatchSettings::default(),
+            default_settings(),
         ));
         let stop = Stop::new();
         let task = tokio::spawn({

@@ -196,7 +196,7 @@ async fn a_restore_lists_erasures_pauses_and_cancellations_and_an_erasure_names_
         sinks["paused_tenants"],
         json!(["acme", "paused", "resumed"])
     );
-    assert_eq!(sinks["entries"][0]["paused"], true, "{sinks}");
+    assert_eq!(sinks["sinks"][0]["state"], "paused", "{sinks}");
     assert_eq!(api.get("/v1/replays/r1").await["state"], "paused");
 
     let leftover = lines.last().unwrap().rsplit(' ').next().unwrap();

@@ -200,7 +200,7 @@ async fn check_reports_each_tenant_whose_capitals_would_reach_a_host_name() {
 async fn capitals_in_a_host_name_are_rejected_by_the_api_or_dead_lettered() {
     let mut host = Host::start(&format!(
         "[sinks.each]\n{}[sources.any]\nverify.type = 'none'\ntrust_url_tenant = true\n\
-         sinks = ['each']",
+         sinks = ['each']\n[dispatch]\nretry.max_attempts = 1",
         sqs_sink(HOST_TEMPLATE)
     ))
     .await;
