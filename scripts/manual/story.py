@@ -147,7 +147,7 @@ class Story:
             self._stored_hooks().keys() == saved.keys(), "exactly the backup's hooks"
         )
         require(
-            self._api("status")["paused_tenants"] == ["acme"],
+            self._api("sinks")["paused_tenants"] == ["acme"],
             "the pause that the backup has",
         )
         require(not received, "no delivery while the tenant is paused")

@@ -53,8 +53,11 @@ impl<'a> Location<'a> {
         let written_url = self.queue.filter(|queue| !queue.is_from_arn());
         let configured = match (self.endpoint, written_url) {
             (None, None) => Configured::read(self.profile, services),
-            _ => Configured::default(),
+            _ => Ok(Configured::default()),
         };
+        let configured = configured
+            .map_err(|why| format!("missing, and {why}: correct that, or set this option"));
+        let configured = problems.ok_at("endpoint", configured).unwrap_or_default();
         let (set_by, endpoint) = match (self.endpoint, &configured.for_sqs) {
             (Some(text), _) => (
                 Some("endpoint"),
@@ -256,6 +259,7 @@ mod tests {
                 vec![(GENERAL.0, "https://sqs.us-east-1.amazonaws.com")],
                 Ok(AWS),
             ),
+            (vec![profile("misspelt")], Err("profile does not exist")),
             (vec![GENERAL], Err("AWS_ENDPOINT_URL names")),
             (
                 vec![profile("general")],

@@ -65,8 +65,9 @@ use crate::errors;
 /// The interval at which a flush asks the producer to stop waiting for full batches.
 const HURRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits the checks that ask leaders at once, because each blocks a thread.
-static LEADER_CHECKS: Semaphore = Semaphore::const_new(64);
+/// Limits the checks that ask leaders at once, because each blocks a thread. It is half of
+/// Tokio's default limit on such threads.
+static LEADER_CHECKS: Semaphore = Semaphore::const_new(256);
 
 /// One sink's use of a producer for its topic.
 pub(crate) struct TopicProducer {

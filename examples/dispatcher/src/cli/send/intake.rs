@@ -320,7 +320,11 @@ fn new_hook(
     warnings: &mut Problems,
 ) -> NewHook {
     let mut new = NewHook::new(routed.annotate(hook.envelope), routed.sinks);
-    if new.envelope.dedupe_key().is_some_and(|key| !key.is_empty()) {
+    if let Some(key) = new.envelope.dedupe_key().filter(|key| !key.is_empty()) {
+        if hook.only_sink.is_none() {
+            let key = event_id::bounded(key.to_owned());
+            new.envelope = new.envelope.with_dedupe_key(key);
+        }
         // A dead letter has the dedupe key of its own first attempt.
         new.repeats_for = hook.only_sink.is_none().then_some(DEDUPE_WINDOW);
     } else if let Some(source) = source.filter(|source| source.deduplicates())

@@ -1,5 +1,5 @@
--- Version 15: a duplicate does not requeue a discarded delivery, and routing can give an enqueued hook
--- its event id.
+-- Version 15: a duplicate does not requeue a discarded delivery, and an enqueued hook gets the event id
+-- that it would have as a request.
 
 CREATE OR REPLACE FUNCTION annotate_hook(hook bigint, members text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -59,7 +59,8 @@ BEGIN
             'method', 'POST',
             'path', '',
             'content_type', content_type,
-            'dedupe_key', nullif(dedupe_key, ''),
+            'dedupe_key', CASE WHEN octet_length(dedupe_key) > 200
+                THEN 'sha256:' || encode(sha256(convert_to(dedupe_key, 'UTF8')), 'hex') ELSE nullif(dedupe_key, '') END,
             'headers', coalesce(headers, '[]'),
             'verification', json_build_array('skipped', false),
             'traceparent', traceparent,

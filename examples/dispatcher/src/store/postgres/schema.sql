@@ -902,7 +902,8 @@ BEGIN
             'method', 'POST',
             'path', '',
             'content_type', content_type,
-            'dedupe_key', nullif(dedupe_key, ''),
+            'dedupe_key', CASE WHEN octet_length(dedupe_key) > 200
+                THEN 'sha256:' || encode(sha256(convert_to(dedupe_key, 'UTF8')), 'hex') ELSE nullif(dedupe_key, '') END,
             'headers', coalesce(headers, '[]'),
             'verification', json_build_array('skipped', false),
             'traceparent', traceparent,

@@ -69,7 +69,7 @@ pub(crate) struct Restored {
     pub(crate) key_ids: Vec<String>,
     /// The changes that the restore has undone, or why the previous store cannot be read.
     pub(crate) undone: Result<Undone, BackupError>,
-    /// What the restore has paused. `None` if it could not tell what to pause, or could not do so.
+    /// What the restore has paused. `None` if it cannot pause anything in such a store.
     pub(crate) paused: Option<Vec<Subject>>,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Restored {
 pub(crate) struct Undone {
     pub(crate) definitions: Vec<(ConfigKey, Change)>,
     pub(crate) actions: Vec<Action>,
-    /// The ids of the sinks that are paused in the previous store.
+    /// The ids, in the backup, of the sinks that are paused in the previous store.
     paused_sinks: Vec<String>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn create(store: &Path, output: &Path) -> Result<Contents, BackupErro
 
 /// Replaces `store` with the contents of `backup`. The previous store is renamed, not deleted.
 ///
-/// It pauses whatever the undone changes concern. With `keys`, it replaces nothing unless they can
+/// It pauses whatever the undone changes may concern. With `keys`, it replaces nothing unless they can
 /// read the backup.
 pub(crate) fn restore(
     backup: &Path,
@@ -137,9 +137,17 @@ pub(crate) fn restore(
         false => Ok(Undone::default()),
     };
     let paused = match &undone {
-        Ok(undone) if target.exists() => snapshot.pause(undone, now_ms).map_err(at(store))?,
-        _ => None,
+        Ok(undone) if target.exists() => {
+            snapshot.pause(undone.subjects(), &undone.paused_sinks, now_ms)
+        }
+        // Without the previous store, any tenant may have changed.
+        _ => snapshot.pause(
+            restored.tenants().map(Subject::Tenant).collect(),
+            &[],
+            now_ms,
+        ),
     };
+    let paused = paused.map_err(at(store))?;
 
     let previous = sibling(&target, &format!("{REPLACED}{now_ms}"));
     // The log must go too: SQLite would apply it to the restored file, and corrupt that.
@@ -164,8 +172,8 @@ fn compare(store: &Path, backup: &Path, keys: Option<&SecretsKeys>) -> Result<Un
     let (store, backup) = (open_store(store)?, open_store(backup)?);
     let keys = keys.cloned().unwrap_or_default();
     let definitions = Definitions::read(&store)?.changes_since(&Definitions::read(&backup)?, &keys);
-    let latest = Actions::read(&store)?;
-    let mut actions = latest.since(&Actions::read(&backup)?);
+    let (latest, earlier) = (Actions::read(&store)?, Actions::read(&backup)?);
+    let mut actions = latest.since(&earlier);
     // The change of its definition already reports the deletion of such a tenant.
     actions.retain(|action| {
         !matches!(action, Action::Deleted { tenant } if definitions.iter().any(|(key, _)| key.tenant == *tenant))
@@ -173,7 +181,7 @@ fn compare(store: &Path, backup: &Path, keys: Option<&SecretsKeys>) -> Result<Un
     Ok(Undone {
         definitions,
         actions,
-        paused_sinks: latest.into_paused_sinks(),
+        paused_sinks: latest.paused_sinks_in(&earlier),
     })
 }
 
@@ -246,13 +254,18 @@ impl Snapshot {
     }
 
     /// Returns what it has paused, or `None` if the backup's format cannot pause tenants.
-    fn pause(&self, undone: &Undone, now_ms: u64) -> rusqlite::Result<Option<Vec<Subject>>> {
+    fn pause(
+        &self,
+        subjects: BTreeSet<Subject>,
+        sink_ids: &[String],
+        now_ms: u64,
+    ) -> rusqlite::Result<Option<Vec<Subject>>> {
         let mut db = rusqlite::Connection::open(self.file.path())?;
         if !db.table_exists(None, "tenant_pauses")? {
             return Ok(None);
         }
 
-        let (db, subjects, now) = (db.transaction()?, undone.subjects(), now_ms.cast_signed());
+        let (db, now) = (db.transaction()?, now_ms.cast_signed());
         for subject in &subjects {
             let (sql, name) = match subject {
                 Subject::Tenant(name) => {
@@ -267,7 +280,7 @@ impl Snapshot {
             };
             db.execute(sql, (name, now))?;
         }
-        for sink in &undone.paused_sinks {
+        for sink in sink_ids {
             db.execute("INSERT OR IGNORE INTO pauses VALUES(?1, ?2)", (sink, now))?;
         }
         db.commit()?;

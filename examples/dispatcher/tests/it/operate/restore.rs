@@ -136,10 +136,12 @@ async fn a_restore_needs_neither_the_keys_variable_nor_a_readable_store() {
     workplace.write("hooks.db", "this is not a database");
     let restored = restore(&workplace, &key("1"), 0).await;
     has(&restored.stderr, "could not compare");
-    has(&restored.stderr, "`paused = true` under `[dispatch]`");
+    has(&restored.stderr, "dispatcher tenants resume untouched");
     let service = Service::start(&workplace, &[]).await;
     let tenants = Api(&service, support::client()).get("/v1/tenants").await;
     assert_eq!(tenants["entries"].as_array().unwrap().len(), 5);
+    let status = Api(&service, support::client()).get("/v1/sinks").await;
+    assert_eq!(status["paused_tenants_total"], 5);
 }
 
 #[tokio::test]
@@ -158,7 +160,7 @@ async fn a_restore_lists_erasures_pauses_and_cancellations_and_an_erasure_names_
     let db = rusqlite::Connection::open(workplace.path("hooks.db")).unwrap();
     let replay =
         "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
-                  VALUES('r1', 'paused', '{}', 1, 1, 1, 1, 1)";
+                  VALUES('r1', 'paused', '{}', 1, 1, 1, 1, 1), ('r2', 'paused', '{}', 1, 1, 1, 1, 1)";
     db.execute(replay, []).unwrap();
     drop(db);
     let backup = ["backup", "--store", "hooks.db", "copy.db"];
@@ -174,6 +176,13 @@ async fn a_restore_lists_erasures_pauses_and_cancellations_and_an_erasure_names_
     }
     ask(Method::PATCH, "replays/r1", json!({"state": "cancelled"})).await;
     service.child.kill().await.unwrap();
+    // The paused sink stands for a successor that the backup lacks.
+    let later = "UPDATE replays SET state = 'done' WHERE id = 'r2';
+                 INSERT INTO sink_names VALUES('main#3', 'main', 0);
+                 UPDATE pauses SET sink = 'main#3'";
+    let db = rusqlite::Connection::open(workplace.path("hooks.db")).unwrap();
+    db.execute_batch(later).unwrap();
+    drop(db);
     let restored = restore(&workplace, "", 0).await;
     let lines: Vec<&str> = restored.stdout.lines().collect();
     assert_eq!(
@@ -184,6 +193,7 @@ async fn a_restore_lists_erasures_pauses_and_cancellations_and_an_erasure_names_
             "sink main: paused after the backup",
             "tenant resumed: resumed after the backup; it is paused again",
             "replay r1: cancelled after the backup; it is unfinished again",
+            "replay r2: finished or cancelled after the backup; it is unfinished again",
         ]
     );
 

@@ -1,6 +1,7 @@
 //! The event id of an enqueued hook.
 
 use dispatch_api::message::Message;
+use sha2::{Digest as _, Sha256};
 
 use crate::support::postgres::{Database, server};
 use crate::support::service::Service;
@@ -44,6 +45,9 @@ async fn an_enqueued_hook_gets_the_idempotency_key_of_its_request() {
     let received = next_message().await;
     assert_eq!(received.idempotency_key(), "default:github:a");
 
+    let long = "x".repeat(201);
+    let long_body = format!(r#"{{"id":"{long}"}}"#);
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(long)));
     // Hooks with equal ids are all delivered, because the caller has not asked to drop any.
     for (source, body, more, expected) in [
         ("github", r#"{"id":"a"}"#, "", Some("a")),
@@ -55,6 +59,13 @@ async fn an_enqueued_hook_gets_the_idempotency_key_of_its_request() {
             Some("own"),
         ),
         ("github", "{}", "", None),
+        ("github", &long_body, "", Some(&*digest)),
+        (
+            "github",
+            "{}",
+            ", dedupe_key => repeat('x', 201)",
+            Some(&*digest),
+        ),
         (
             "by-header",
             "{}",

@@ -74,8 +74,20 @@ impl Actions {
         actions
     }
 
-    pub(super) fn into_paused_sinks(self) -> Vec<String> {
-        self.paused_sinks.into_keys().collect()
+    /// The ids that this store's paused sinks have in `backup`. A later sink stands for its
+    /// predecessors of the same name, which pass the pause on to it.
+    pub(super) fn paused_sinks_in(&self, backup: &Self) -> Vec<String> {
+        let mut ids = Vec::new();
+        for id in self.paused_sinks.keys() {
+            let name = self.sink_names.get(id).unwrap_or(id);
+            let namesakes = backup.sink_names.iter().filter(|(_, it)| *it == name);
+            let namesakes = Vec::from_iter(namesakes.map(|(id, _)| id.clone()));
+            match backup.sink_names.contains_key(id) || namesakes.is_empty() {
+                true => ids.push(id.clone()),
+                false => ids.extend(namesakes),
+            }
+        }
+        ids
     }
 
     fn removal_since(&self, backup: &Self, name: &str) -> Option<Action> {
@@ -114,6 +126,7 @@ impl Actions {
         };
         match (old, parse(new)?) {
             (_, Cancelled) => Some(Action::Cancelled { replay }),
+            (_, new) if new.is_finished() => Some(Action::FinishedOrCancelled { replay }),
             (Running, Paused) => Some(Action::Paused(Subject::Replay(replay))),
             (Paused, Running) => Some(Action::Resumed(Subject::Replay(replay))),
             _ => None,

@@ -32,6 +32,11 @@ pub(crate) enum Change {
 }
 
 impl Definitions {
+    /// The tenant of each definition.
+    pub(super) fn tenants(&self) -> impl Iterator<Item = String> {
+        self.specs.keys().map(|key| key.tenant.clone())
+    }
+
     /// Older schemas lack some of the tables.
     pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
         let has = |table: &str| {
