@@ -222,7 +222,7 @@ async fn a_raw_message_keeps_its_tenant_and_key_or_fails() {
     const LIMIT: usize = 1_024;
     let server = server().await;
     let limited = sink(&server, QUEUE, |it| {
-        it.max_message_bytes = Some(LIMIT as u64)
+        it.max_message_bytes = Some(LIMIT as u64);
     });
     let sender = Sender::new(limited);
     let sized = |bytes| Outgoing::text("x".repeat(bytes));

@@ -70,6 +70,7 @@ impl NativeProducer {
     /// Asks each leader of the topic for the offsets of one partition, and blocks until they respond.
     pub(super) fn reaches_leaders(&self, topic: &str, deadline: Instant) -> bool {
         let client = self.client.client();
+        #[expect(clippy::disallowed_methods, reason = "librdkafka waits in real time")]
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let Ok(metadata) = client.fetch_metadata(Some(topic), remaining()) else {
             return false;
