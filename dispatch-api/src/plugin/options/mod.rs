@@ -20,7 +20,7 @@ pub use self::coerce::normalize;
 pub(crate) use self::problems::join;
 use self::problems::{MAX_ERRORS, is_within};
 pub use self::problems::{Problem, Problems, shown, unknown};
-use self::validate::{check_table, remove_unknown_keys};
+use self::validate::{check_table, range_problem, remove_unknown_keys};
 use crate::contract::message::DEFAULT_INLINE_MAX_BYTES;
 
 /// Reads options into a struct whose fields all have defaults.
@@ -84,7 +84,11 @@ where
             .find(|failure| is_within(&failure.path, path))
         {
             Some(failure) => problems.add_unreadable(&failure.path, failure.error),
-            None => problems.add_unreadable(path, expectation(&error.inner().to_string())),
+            None => {
+                let problem = range_problem(&options, &schema, &keys)
+                    .unwrap_or_else(|| expectation(&error.inner().to_string()));
+                problems.add_unreadable(path, problem);
+            }
         }
 
         // Serde stops at its first error, so remove that value to find the next one.

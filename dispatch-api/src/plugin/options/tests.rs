@@ -98,6 +98,42 @@ fn every_wrong_type_is_reported_in_one_run_and_the_rest_is_read() {
 }
 
 #[test]
+fn a_number_beyond_its_type_is_reported_with_the_bounds_of_the_schema() {
+    #[derive(Default, serde::Deserialize, JsonSchema)]
+    #[serde(default)]
+    struct Narrow {
+        #[schemars(range(min = 1, max = 15))]
+        db: Option<u32>,
+        pool: Option<u32>,
+        inner: Option<Box<Self>>,
+    }
+
+    for (options, expected) in [
+        (json!({"db": 15}), ""),
+        (json!({"db": 16}), "db: expected 1 to 15"),
+        (json!({"db": 987_654_321_987_u64}), "db: expected 1 to 15"),
+        (json!({"db": "987654321987"}), "db: expected 1 to 15"),
+        (json!({"db": -1}), "db: expected 1 to 15"),
+        (
+            json!({"inner": {"db": 1_u64 << 32}}),
+            "inner.db: expected 1 to 15",
+        ),
+        (json!({"db": "many"}), "db: expected a whole number"),
+        (json!({"db": 1.5}), "db: expected a whole number, 0 or more"),
+        (
+            json!({"pool": -1}),
+            "pool: expected a whole number, 0 or more",
+        ),
+    ] {
+        let mut problems = Problems::new();
+        let read: Narrow = read_options(&options, &mut problems);
+        assert_eq!(problems.to_string().trim_end(), expected, "{options}");
+        assert_eq!(read.db.is_some(), expected.is_empty(), "{options}");
+        assert!(read.pool.is_none() && read.inner.is_none_or(|it| it.db.is_none()));
+    }
+}
+
+#[test]
 fn schema_violations_are_reported_at_every_depth_and_read_as_defaults() {
     let mut problems = Problems::new();
     let options = json!({
@@ -243,10 +279,7 @@ fn spaces_around_a_secret_are_kept_with_a_warning() {
 #[test]
 fn a_failed_conversion_is_one_problem_that_names_the_cause() {
     for (options, expected) in [
-        (
-            json!({"port": "70000"}),
-            "port: expected a whole number, 0 to 65535",
-        ),
+        (json!({"port": "70000"}), "port: expected 0 to 65535"),
         (json!({"wait_ms": "1h"}), "wait_ms: expected 0 to 600000"),
         (
             json!({"ttl_seconds": "1500ms"}),

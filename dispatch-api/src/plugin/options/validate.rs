@@ -100,10 +100,28 @@ fn missing(schema: &Value) -> String {
     }
 }
 
+/// Describes the range of the option at `keys`, if it holds a whole number outside that range. The
+/// deserializer knows only the range of the Rust type, which is usually wider.
+pub(super) fn range_problem(options: &Value, root: &Value, keys: &[String]) -> Option<String> {
+    let (mut value, mut schemas) = (options, alternatives([root], root));
+    for key in keys {
+        value = value.get(key)?;
+        let declared = schemas.iter().filter_map(|schema| {
+            schema["properties"]
+                .get(key)
+                .or(schema.get("additionalProperties"))
+        });
+        schemas = alternatives(declared, root);
+    }
+
+    let is_whole = value.is_i64() || value.is_u64();
+    let bounded = schemas.iter().find(|it| it.get("maximum").is_some())?;
+    bounds_problem(value, bounded).filter(|_| is_whole)
+}
+
 /// Describes the schema's bounds if a number, or the length of a string or list, violates them.
 fn bounds_problem(value: &Value, schema: &Value) -> Option<String> {
     let (size, [least, most], unit) = match value {
-        // A negative value of an unsigned option was already removed as a type error.
         Value::Number(number) => (number.as_f64()?, ["minimum", "maximum"], ""),
         Value::String(text) => (
             text.chars().count() as f64,

@@ -229,7 +229,12 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             ));
         };
         let rule = format!("{names} in the text");
-        check(text.contains(&names), &step, rule, "a text without it")?;
+        check(
+            text.contains(&names),
+            &step,
+            rule,
+            format!("a text without it: {text}"),
+        )?;
     }
 
     let mut hostile = least.clone();
