@@ -114,7 +114,16 @@ impl Context<'_> {
 
     /// Builds a sink as another host would, so that it shares no connection with the case's sinks.
     pub(super) fn isolated_sink(&self, options: &Value) -> Checked<Arc<dyn Sink>> {
-        let built = self.build_with(options, &self.fixture.services());
+        self.sink_in(options, &self.fixture.services())
+    }
+
+    /// Builds a sink in the host that has these services.
+    pub(super) fn sink_in(
+        &self,
+        options: &Value,
+        services: &HostServices,
+    ) -> Checked<Arc<dyn Sink>> {
+        let built = self.build_with(options, services);
         Ok(built.map_err(|problems| not_built(&problems))?.sink)
     }
 

@@ -69,6 +69,9 @@ struct Options {
 struct Link {
     /// The broker's host. Default `memory.internal`.
     host: Option<String>,
+    /// The database that the connection selects. Each has its own destinations. 0 to 15, default 0.
+    #[schemars(range(min = 0, max = 15))]
+    database: Option<u32>,
 }
 
 /// The reference sink's configuration.
@@ -76,6 +79,7 @@ struct Link {
 pub(super) struct ReferenceConfig {
     /// The fixture's mode.
     pub(super) mode: Mode,
+    /// The broker's name for the destination, which is `DATABASE/NAME` outside database 0.
     pub(super) destination: String,
     pub(super) key_id: String,
     pub(super) secret: String,
@@ -139,9 +143,14 @@ impl ReferenceConfig {
         batching.queue_max_entries = options.batch_queue_max.unwrap_or(4_096);
         batching.queue_max_tenant_entries = options.batch_queue_tenant_max.unwrap_or(4_096);
 
+        let destination = match options.link.database.unwrap_or(0) {
+            0 => options.destination,
+            database => format!("{database}/{}", options.destination),
+        };
+
         problems.into_result(Self {
             mode,
-            destination: options.destination,
+            destination,
             key_id,
             secret,
             vault: options.vault.then(|| Arc::clone(broker)),

@@ -22,6 +22,7 @@ mod repeats;
 mod replies;
 mod secrets;
 mod sequel;
+mod sharing;
 mod stored;
 mod telemetry;
 mod tenants;
@@ -43,6 +44,7 @@ pub(super) const CASES: &[&[Case]] = &[
     batches::CASES,
     cancellation::CASES,
     tenants::CASES,
+    sharing::CASES,
     order::CASES,
     lifetime::CASES,
     config::CASES,

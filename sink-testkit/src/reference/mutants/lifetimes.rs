@@ -328,6 +328,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Shared(|config| config.destination.clone()),
     ),
     Mutant::new(
+        "pools connections by every option except the database",
+        "sharing_changes_nothing",
+        "a sink with link.database = 15 beside one with the fixture's options: expected the result \
+         that it gives alone",
+        Seam::Shared(|it| {
+            let name = it.destination.rsplit('/').next();
+            let login = (&it.host, &it.key_id, &it.secret, it.vault.is_some());
+            let limits = (it.inline_max_bytes, it.max_message_bytes, it.timeout);
+            format!("{:?}", (name, login, limits, it.batching, it.format))
+        }),
+    ),
+    Mutant::new(
         "pools idle connections by server, without the credentials",
         "credentials_are_never_mixed",
         "signed by the other credentials",
