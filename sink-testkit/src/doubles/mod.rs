@@ -19,6 +19,7 @@
 //! routes.deliver(&hook).await?;
 //! assert_eq!(sink.wait_for(1).await[0].id(), hook.id());
 //! assert_eq!(sink.hooks().len(), 1);
+//! assert_eq!(sink.contexts()[0].group(), None);
 //! # Ok(()) }
 //! ```
 
