@@ -22,6 +22,7 @@ impl SqsQueue {
     pub fn sibling(&self, queue: impl AsRef<str>) -> Result<Self, Problems> {
         let (queue, connection) = (queue.as_ref().trim(), &self.config.connection);
         let mut options = (*self.options).clone();
+        options.fifo_batches = None;
         options.region = Some(connection.region.clone());
         options.queue = Some(match QueueRef::parse(queue) {
             Ok(QueueRef::Name(name)) => format!("{}{name}", self.name_prefix()),

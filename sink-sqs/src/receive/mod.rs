@@ -4,7 +4,6 @@ mod api;
 mod attempt_ids;
 mod delivery;
 mod manage;
-mod options;
 mod pull;
 mod redrive;
 mod settler;
@@ -17,13 +16,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog};
+use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, read_options};
 use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::api::SqsApi;
-use self::options::SourceOptions;
 pub use self::pull::Depth;
 use self::pull::Opening;
 use self::redrive::{AttemptLimit, RedrivePolicy, SourceQueue};
@@ -199,14 +197,14 @@ impl SqsQueue {
     /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let options = SourceOptions::read(options, &mut problems);
-        let config = options.queue.check(services, problems)?;
+        let options: QueueOptions = read_options(options, &mut problems);
+        let config = options.check(services, problems)?;
         Ok(Self {
             client: Client::new(&config.connection, services)?,
             config: Arc::new(config),
             services: services.clone(),
-            fifo_batches: options.fifo_batches,
-            options: Arc::new(options.queue),
+            fifo_batches: options.fifo_batches.unwrap_or(false),
+            options: Arc::new(options),
             resolved_url: Arc::default(),
             sender: Arc::default(),
             subscription: Arc::default(),
@@ -215,7 +213,7 @@ impl SqsQueue {
     }
 
     /// Sets whether a FIFO queue is consumed in batches, which is several times faster and cheaper.
-    /// The configuration key has the same name. Default: false.
+    /// It replaces the option [`QueueOptions::fifo_batches`]. Default: false.
     ///
     /// Each receive then takes up to ten messages, even with a redrive policy. A
     /// [`Consumer`](dispatch_api::consume::Consumer#batches-of-a-group) still handles a group in
@@ -242,7 +240,7 @@ impl SqsQueue {
     /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
-        schemars::schema_for!(SourceOptions).to_value()
+        schemars::schema_for!(QueueOptions).to_value()
     }
 
     /// Returns the queue's name.

@@ -127,3 +127,19 @@ const _: fn() = {
     impl<S: ?Sized + dispatch_api::consume::RepublishesRetries> Republishes<bool> for S {}
     <SqsQueue as Republishes<_>>::check
 };
+
+#[test]
+fn fifo_batches_is_an_option_that_siblings_do_not_inherit() {
+    for (option, is_set) in [(Some(true), true), (Some(false), false), (None, false)] {
+        let options = QueueOptions {
+            fifo_batches: option,
+            ..QueueOptions::new("orders.fifo", "us-east-1")
+        };
+        let services = HostServices::new().with_environment(|_| None);
+        let queue = SqsQueue::new(options, &services).unwrap();
+        let has_batches = |queue: &SqsQueue| format!("{queue:?}").contains("fifo_batches: true");
+
+        assert_eq!(has_batches(&queue), is_set);
+        assert!(!has_batches(&queue.sibling("refunds.fifo").unwrap()));
+    }
+}
