@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use dispatch_api::message::EnvelopeId;
 
-use super::resend::ResendArgs;
-
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:4002";
 
 /// The commands that use the admin API.
@@ -97,7 +95,7 @@ pub enum Operate {
         /// The id of one hook
         id: Option<String>,
     },
-    /// Deliver one hook again; a filtered hook is routed with the current filters
+    /// Deliver one hook again and wait for the result; a filtered hook is routed with the current filters
     #[non_exhaustive]
     Resend {
         /// The admin API.
@@ -106,11 +104,11 @@ pub enum Operate {
         /// Only to this sink
         #[arg(long, value_name = "NAME")]
         sink: Option<String>,
-        /// The id of the hook
-        id: EnvelopeId,
-        /// The arguments that only the program's own parser reads.
-        #[arg(skip)]
-        more: ResendArgs,
+        /// The hook's id, or the sender's id of the event
+        id: String,
+        /// Return once the hook is queued
+        #[arg(long)]
+        no_wait: bool,
     },
     /// Show which sinks a sample hook would reach, without delivering it
     #[non_exhaustive]

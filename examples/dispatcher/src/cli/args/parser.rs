@@ -1,5 +1,4 @@
-//! The program's parser: [`Cli`], with the help pages, the full `resend` and the checks that clap
-//! cannot express.
+//! The program's parser: [`Cli`], with the help pages and the checks that clap cannot express.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -8,12 +7,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
-use super::resend::ResendArgs;
-use super::{Cli, Command, DEFAULT_CONFIG, Operate, help};
+use super::{Cli, DEFAULT_CONFIG, help};
 
 pub(crate) fn command() -> clap::Command {
-    let command = Cli::command().mut_subcommand("resend", ResendArgs::augment);
-    help::complete(with_hyphenated_names(command))
+    help::complete(with_hyphenated_names(Cli::command()))
 }
 
 /// Lets the names in suggested commands begin with a hyphen. A command that creates or deletes
@@ -105,11 +102,5 @@ pub(super) fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
         let message = "the argument '--config <FILE>' cannot be used with '--url <URL>'\n";
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    let mut cli = Cli::from_arg_matches(matches)?;
-    if let Command::Operate(Operate::Resend { more, .. }) = &mut cli.command
-        && let Some((_, args)) = matches.subcommand()
-    {
-        *more = ResendArgs::read(args);
-    }
-    Ok(cli)
+    Cli::from_arg_matches(matches)
 }

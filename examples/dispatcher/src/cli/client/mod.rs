@@ -175,10 +175,9 @@ async fn execute(api: &Api, command: Operate) -> Result<Output> {
         Operate::Discard { which, id, .. } => {
             dead_letters::discard(api, DeliveryFilter { id, ..which.into() }).await
         }
-        Operate::Resend { sink, more, id, .. } => {
-            let id = more.id_or_key.unwrap_or_else(|| id.to_string());
-            hooks::resend(api, &id, sink, more.waits).await
-        }
+        Operate::Resend {
+            sink, id, no_wait, ..
+        } => hooks::resend(api, &id, sink, !no_wait).await,
         Operate::Explain { sample, .. } => hooks::explain(api, sample).await,
         Operate::Tenants { command, .. } => tenants::run(api, command).await,
         Operate::Quarantine { command, .. } => quarantine::run(api, command).await,
