@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use time::macros::format_description;
-use time::{Date, OffsetDateTime, Time, UtcOffset};
+use jiff::civil::date;
+use jiff::fmt::temporal::Pieces;
 
 use super::{ValueError, duration, integer, number};
 
@@ -38,7 +38,7 @@ pub fn unix_ms(millis: i64) -> Result<i64, ValueError> {
     }
 }
 
-/// Reads a time as unix milliseconds. Accepts unix milliseconds, RFC 3339, the SQL form
+/// Reads a time as unix milliseconds. Accepts unix milliseconds, ISO 8601, the SQL form
 /// `2026-01-01 12:00:00+00`, and a date alone, which means midnight UTC.
 ///
 /// # Errors
@@ -51,8 +51,7 @@ pub fn time(text: &str) -> Result<i64, ValueError> {
     if let Ok(fractional) = number(text) {
         return Err(unix_ms(fractional as i64).err().unwrap_or(ValueError::Time));
     }
-    let time = calendar_time(&text.trim().to_ascii_uppercase())?;
-    Ok(time.unix_timestamp() * 1_000 + i64::from(time.millisecond()))
+    calendar_time(text.trim())
 }
 
 /// Like [`time()`], and also accepts `now` and a duration before `now_ms`: `2h`, `2h ago` or `-2h`.
@@ -78,26 +77,26 @@ pub fn time_or_ago(text: &str, now_ms: i64) -> Result<i64, ValueError> {
     })
 }
 
-fn calendar_time(text: &str) -> Result<OffsetDateTime, ValueError> {
-    let (date, rest) = text.split_once(['T', ' ']).unwrap_or((text, "00:00Z"));
-    let zone = rest.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, ':' | '.'));
-    let clock = &rest[..rest.len() - zone.len()];
+fn calendar_time(text: &str) -> Result<i64, ValueError> {
+    // Exports of BigQuery and Rails put a space before the zone, which ISO 8601 does not allow.
+    let text = text
+        .replace(" UTC", "Z")
+        .replace(" +", "+")
+        .replace(" -", "-");
+    let pieces = Pieces::parse(&text).map_err(|_| match text.rsplit_once(' ') {
+        // The name of a zone, or an offset whose `+` became a space in a URL.
+        Some((local, _)) if local.contains(':') => ValueError::TimeZone,
+        _ => ValueError::Time,
+    })?;
 
-    let date_format = format_description!("[year]-[month]-[day]");
-    let clock_format = format_description!(
-        version = 2,
-        "[hour]:[minute][optional [:[second][optional [.[subsecond]]]]]"
-    );
-    let offset_format = format_description!(
-        version = 2,
-        "[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]"
-    );
-
-    let date = Date::parse(date, date_format).map_err(|_| ValueError::Time)?;
-    let clock = Time::parse(clock, clock_format).map_err(|_| ValueError::Time)?;
-    let offset = match zone.trim() {
-        "Z" | "UTC" | "GMT" => UtcOffset::UTC,
-        zone => UtcOffset::parse(zone, offset_format).map_err(|_| ValueError::TimeZone)?,
+    let is_date = pieces.time().is_none() && pieces.time_zone_annotation().is_none();
+    let offset_ms = match pieces.to_numeric_offset() {
+        Some(offset) => i64::from(offset.seconds()) * 1_000,
+        None if is_date => 0,
+        None => return Err(ValueError::TimeZone),
     };
-    Ok(date.with_time(clock).assume_offset(offset))
+
+    // A `Timestamp` cannot hold 9999-12-31, which clients use for "never".
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    Ok(local.duration_since(date(1970, 1, 1).into()).as_millis() as i64 - offset_ms)
 }

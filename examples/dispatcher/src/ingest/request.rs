@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use dispatch_api::Field;
 use dispatch_api::field::{FieldValue, Fields};
+use dispatch_api::message::HeaderField;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 
@@ -117,10 +118,13 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Reads a header value as UTF-8 or, failing that, as ISO-8859-1 (RFC 9110, section 5.5).
+/// Reads a header value as the stored hook has it, but borrows one in ASCII.
 pub(super) fn header_text(value: &HeaderValue) -> Cow<'_, str> {
-    match std::str::from_utf8(value.as_bytes()) {
+    match value.to_str() {
         Ok(text) => text.into(),
-        Err(_) => value.as_bytes().iter().copied().map(char::from).collect(),
+        Err(_) => HeaderField::from_bytes("", value.as_bytes())
+            .value()
+            .to_owned()
+            .into(),
     }
 }

@@ -36,7 +36,7 @@ pub struct ParseOptions {
 }
 
 impl Document {
-    /// Reads the text of a file in UTF-8 or UTF-16.
+    /// Reads the text of a file in UTF-8, or in UTF-16 with a byte order mark.
     ///
     /// # Errors
     ///

@@ -227,13 +227,14 @@ fn read_input(path: &Path) -> Result<String> {
 
 /// Reads the definition of a tenant or source.
 fn read_object(file: &Path) -> Result<Map<String, Value>> {
-    let text = read_input(file)?;
+    let text = host_common::document::text::decode(&read_bytes(file)?);
+    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
     let expected = format!(
         r#"{}: expected JSON such as {{"sinks":[…]}}"#,
         file.display()
     );
     // Parsed as any JSON first, because a type error would quote the input.
-    let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+    let parsed = serde_json::from_str(&text);
     match parsed.with_context(|| expected.clone())? {
         Value::Object(definition) => Ok(definition),
         _ => bail!(expected),

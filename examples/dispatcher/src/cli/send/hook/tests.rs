@@ -83,7 +83,7 @@ fn exported_spellings_give_the_same_hook() {
             r#""body":"{\"b\": 1.10,\"a\":1e999}","content_type":"application/json""#,
         ),
         (
-            r#""body_base64":"-_\n8""#,
+            r#""body_base64":"+/\n8""#,
             r#""body":null,"body_base64":"+/8=""#,
         ),
         (r#""body":"a","body_base64":"""#, r#""body":"a""#),
@@ -147,6 +147,10 @@ fn an_invalid_member_is_named_with_the_cause_and_without_its_value() {
         (
             r#""body":"canary\ud800""#,
             "body: contains an unpaired UTF-16 surrogate",
+        ),
+        (
+            r#""body_base64":"-_8""#,
+            "body_base64: expected base64 in the standard alphabet",
         ),
         (r#""body_base64":"canary!""#, "body_base64: expected base64"),
         (

@@ -1,5 +1,5 @@
 //! Streams hooks from a file or standard input: JSON Lines, a JSON array or indented objects, in
-//! UTF-8 or UTF-16.
+//! UTF-8, or in UTF-16 with a byte order mark.
 
 mod split;
 #[cfg(test)]
@@ -8,8 +8,8 @@ mod tests;
 use std::path::Path;
 use std::{fmt, io};
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use futures_util::FutureExt as _;
-use host_common::document::text::Decoder;
 use host_common::terminal::warn;
 use sha2::{Digest as _, Sha256};
 use tokio::fs::File;
@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 
 pub use self::split::Line;
 pub(crate) use self::split::MAX_LINE_BYTES;
-use self::split::{Layout, Splitter};
+use self::split::{BYTE_ORDER_MARK, Layout, Splitter};
 use crate::store::Position;
 
 const BUFFER: usize = 256 << 10;
@@ -40,6 +40,13 @@ struct Progress {
     hooks: u64,
     bytes: u64,
     digest: Sha256,
+}
+
+impl Progress {
+    fn add(&mut self, text: &[u8]) {
+        self.bytes += text.len() as u64;
+        self.digest.update(text);
+    }
 }
 
 impl Input {
@@ -67,23 +74,28 @@ impl Input {
             )));
         }
 
-        let mut input = Self::open_file(path).await?;
-        if let Some(position) = read {
+        let Some(position) = read else {
+            return Self::open_file(path).await;
+        };
+        // The positions that 0.1.9 stored count a byte order mark, which the decoder removes.
+        for mark in [&[][..], BYTE_ORDER_MARK] {
+            let mut input = Self::open_file(path).await?;
+            input.stream.progress.add(mark);
             match input.stream.skip_to(position.bytes).await {
                 Ok(digest) if digest == position.sha256 => {
                     input.returned = input.stream.progress.clone();
+                    return Ok(input);
                 }
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-                _ => {
-                    let name = path.display();
-                    warn(&format!(
-                        "{name} has changed since the interrupted run; reading it from the start"
-                    ));
-                    return Self::open_file(path).await;
-                }
+                _ => {}
             }
         }
-        Ok(input)
+
+        let name = path.display();
+        warn(&format!(
+            "{name} has changed since the interrupted run; reading it from the start"
+        ));
+        Self::open_file(path).await
     }
 
     async fn open_file(path: &Path) -> io::Result<Self> {
@@ -104,7 +116,7 @@ impl Input {
             stream: Stream {
                 reader: Box::new(reader),
                 is_exhausted: false,
-                decoder: Decoder::default(),
+                decoder: UTF_8.new_decoder(),
                 text: Vec::new(),
                 offset: 0,
                 layout: None,
@@ -225,12 +237,9 @@ impl Stream {
             let length = chunk.len();
             self.text.drain(..self.offset);
             self.offset = 0;
-            self.decoder.push(chunk, &mut self.text);
+            decode(&mut self.decoder, chunk, &mut self.text);
             self.reader.consume(length);
-            if length == 0 {
-                self.is_exhausted = true;
-                self.decoder.finish(&mut self.text);
-            }
+            self.is_exhausted = length == 0;
             if self.layout.is_none() {
                 self.layout = Layout::detect(&self.text)?;
             }
@@ -251,8 +260,27 @@ impl Stream {
         self.offset += consumed.len();
         self.progress.line = self.splitter.line();
         self.progress.hooks += u64::from(hook.is_some());
-        self.progress.bytes += consumed.len() as u64;
-        self.progress.digest.update(consumed);
+        self.progress.add(consumed);
         Ok(hook)
+    }
+}
+
+/// Appends `chunk` to `text` as UTF-8. An empty chunk ends the input.
+///
+/// An invalid character becomes an invalid byte, so that only its hook is rejected. A replacement
+/// character would silently alter the body.
+fn decode(decoder: &mut Decoder, mut chunk: &[u8], text: &mut Vec<u8>) {
+    let (is_last, mut buffer) = (chunk.is_empty(), [0; 4_096]);
+    loop {
+        let (result, read, written) =
+            decoder.decode_to_utf8_without_replacement(chunk, &mut buffer, is_last);
+        text.extend_from_slice(&buffer[..written]);
+        chunk = &chunk[read..];
+
+        match result {
+            DecoderResult::InputEmpty => return,
+            DecoderResult::OutputFull => {}
+            DecoderResult::Malformed(..) => text.push(0xff),
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::{fmt, io};
 pub(crate) const MAX_LINE_BYTES: usize = 64 << 20;
 /// Input whose layout is still unclear after this many bytes is read as JSON Lines.
 const MAX_LOOKAHEAD: usize = 4_096;
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The text of one hook: a line, or an object of an array or of indented JSON.
 /// `Debug` shows only its line number and length.
@@ -60,7 +60,8 @@ pub(super) enum Layout {
 impl Layout {
     /// Returns `None` if more input is needed.
     pub(super) fn detect(start: &[u8]) -> Result<Option<Self>, SplitError> {
-        if start.starts_with(b"\x1f\x8b") {
+        // The magic number of gzip, whose second byte is not valid UTF-8.
+        if start.starts_with(b"\x1f\xff") {
             return Err(SplitError::Compressed);
         }
         let mut tokens = start

@@ -109,6 +109,34 @@ async fn every_layout_resumes_after_the_last_hook_that_was_returned() {
     }
 }
 
+#[test]
+fn an_invalid_character_spoils_only_its_own_line() {
+    for (bytes, first) in [
+        ("\u{fffd}\nb".as_bytes(), "\u{fffd}".as_bytes()),
+        (b"\xfc\nb", b"\xff"),
+        (b"\xff\xfe\x00\xd8\n\0b\0", b"\xff"),
+    ] {
+        let expected = [Line::Text(1, first.to_vec()), Line::Text(2, b"b".to_vec())];
+        assert_eq!(lines(bytes), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_stored_position_resumes_whether_or_not_it_counts_the_byte_order_mark() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "\u{feff}a\nb\n").unwrap();
+    for (read, remaining) in [("a\n", 1), ("\u{feff}a\n", 1), ("\u{feff}c\n", 2)] {
+        let position = Position {
+            input: Input::name_of(file.path()),
+            line: 1,
+            bytes: read.len() as u64,
+            sha256: Sha256::digest(read).to_vec(),
+        };
+        let input = Input::open(file.path(), Some(position)).await.unwrap();
+        assert_eq!(read_all(input).await.unwrap().len(), remaining, "{read:?}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
