@@ -32,7 +32,6 @@ impl Backlog {
     }
 
     /// Starts a dispatcher that routes each hook of `source` to all of `sinks`.
-    #[doc(hidden)]
     #[must_use]
     pub fn fan_out(source: &str, sinks: Vec<NamedSink>) -> Self {
         let names = sinks.iter().map(|sink| sink.name().to_owned()).collect();

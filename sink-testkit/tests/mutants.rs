@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use sink_testkit::__private::mutants;
 use sink_testkit::conformance::{
     Adapter, Capability, Case, Checked, Clock, Failure, FailureKind, Profile, cases_of, run_case,
 };
-use sink_testkit::reference::{ReferenceAdapter, mutants};
+use sink_testkit::reference::ReferenceAdapter;
 
 use self::basic::{BasicAdapter, Limitation};
 use self::flaky::FlakyAdapter;
@@ -98,8 +99,8 @@ fn run_mutants() -> ExitCode {
     trials.extend(basic_trials());
     trials.extend(limitation_trials());
     trials.extend(undeclared_trials());
-    for (index, mutant) in mutants::all().enumerate() {
-        let adapter = ReferenceAdapter::broken(mutant);
+    for (index, mutant) in mutants().enumerate() {
+        let adapter = mutant.adapter();
         let (profile, case) = found(&adapter, mutant.mode, mutant.case);
         unbroken.remove(&(case.id, case.is_inverted(&profile)));
         let adapter: Arc<dyn Adapter> = Arc::new(adapter);
@@ -180,11 +181,11 @@ fn streaming_trials() -> [Trial; 2] {
 
 /// Returns the tests of the mutants that a basic fixture must suffice to detect.
 fn basic_trials() -> impl Iterator<Item = Trial> {
-    let mutants = mutants::all().filter(|mutant| BASIC_CASES.contains(&mutant.case));
+    let mutants = mutants().filter(|mutant| BASIC_CASES.contains(&mutant.case));
     mutants.map(|mutant| {
         let name = format!("{}: {}, with a basic fixture", mutant.case, mutant.fault);
         Trial::test(name, || {
-            let adapter = BasicAdapter(ReferenceAdapter::broken(mutant), None);
+            let adapter = BasicAdapter(mutant.adapter(), None);
             let result = run_in(adapter, mutant.mode, mutant.case, |_| {});
             is_noticed(mutant.case, mutant.says, result)
         })
@@ -265,7 +266,7 @@ fn repeat_trials() -> [Trial; 4] {
     .map(|(case, clock, broken_attempts, passes)| {
         let name = format!("{case}: a defect in {broken_attempts} attempts, with Clock::{clock:?}");
         Trial::test(name, move || {
-            let mutant = mutants::all().find(|mutant| mutant.case == case);
+            let mutant = mutants().find(|mutant| mutant.case == case);
             let mutant = mutant.expect("every rule has a mutant");
             let adapter = FlakyAdapter::new(mutant, broken_attempts);
 

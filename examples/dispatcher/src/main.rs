@@ -14,5 +14,5 @@ fn commit() -> &'static str {
 }
 
 fn main() -> ExitCode {
-    dispatcher::main_at_commit(commit())
+    dispatcher::__private::main_at_commit(commit())
 }

@@ -2,12 +2,12 @@
 
 #[cfg(feature = "cloud")]
 mod cloud;
+pub(crate) mod cutoff;
 #[cfg(feature = "cloud")]
 mod s3;
 
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
-use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
@@ -19,7 +19,6 @@ use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, Outcome, SinkError};
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme};
@@ -121,34 +120,7 @@ impl ObjectClaimCheck {
     ///
     /// The object store is unavailable or denies access.
     pub async fn delete_tenant(&self, tenant: &str) -> Result<(), ClaimError> {
-        self.delete_tenant_until(tenant, i64::MAX).await
-    }
-
-    /// Like [`Self::delete_tenant`], but only for hooks that were received at or before `until`, in
-    /// Unix milliseconds.
-    #[doc(hidden)]
-    pub async fn delete_tenant_until(&self, tenant: &str, until: i64) -> Result<(), ClaimError> {
-        // No body is stored under an invalid tenant name, and an empty name would select every
-        // tenant.
-        if ClaimRef::new(tenant, ClaimId::new(0, 0, 0)).is_err() {
-            return Ok(());
-        }
-
-        let listed = self.objects.list(Some(&self.object_path(tenant)));
-        let last = last_claim_id(until);
-        let is_covered =
-            move |path: &Path| ready(until == i64::MAX || path.filename() <= Some(last.as_str()));
-        let paths = listed.map_ok(|object| object.location);
-        let paths = paths.try_filter(is_covered).boxed();
-
-        let mut deleted = self.objects.delete_stream(paths);
-        while let Some(result) = deleted.next().await {
-            match result {
-                Ok(_) | Err(Error::NotFound { .. }) => {}
-                Err(error) => return Err(ClaimError::Unavailable(error.into())),
-            }
-        }
-        Ok(())
+        cutoff::delete_tenant_until(self, tenant, i64::MAX).await
     }
 
     /// Writes, reads and deletes a test object.
@@ -235,14 +207,6 @@ impl fmt::Debug for ObjectClaimCheck {
 /// Returns the path of a body in its store: `<tenant>/<claim id>`.
 pub fn path(claim: &ClaimRef) -> String {
     format!("{}/{}", claim.tenant(), claim.id())
-}
-
-/// Returns the greatest claim id, in text order, of a hook received at or before `received_at`.
-#[doc(hidden)]
-pub fn last_claim_id(received_at: i64) -> ClaimId {
-    const MAX_TIME: i64 = (1 << 48) - 1;
-    let time = received_at.clamp(0, MAX_TIME).unsigned_abs();
-    ClaimId::new(time, u64::MAX, u16::MAX)
 }
 
 fn claim_id(envelope: &Envelope) -> ClaimId {

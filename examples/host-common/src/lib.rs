@@ -18,5 +18,6 @@ pub use crate::listener::listen;
 /// Items that only the programs of this workspace use. They may change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::claim_check::cutoff::{delete_tenant_until, last_claim_id};
     pub use crate::listener::BoundListener;
 }

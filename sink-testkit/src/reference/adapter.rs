@@ -9,7 +9,7 @@ use super::mutants::{Mutant, Seam};
 use super::profiles;
 use crate::conformance::{Adapter, Fixture, FixtureError, Profile};
 
-/// The adapter for the reference plugin, either correct or with one defect.
+/// The adapter for the reference plugin.
 #[derive(Debug, Default)]
 pub struct ReferenceAdapter {
     seam: Option<Seam>,
@@ -34,13 +34,15 @@ impl ReferenceAdapter {
             has_inert_fixture: true,
         }
     }
+}
 
-    /// Creates the adapter for the plugin with this mutant's defect.
+impl Mutant {
+    /// Creates the adapter for the reference plugin with this defect.
     #[must_use]
-    pub const fn broken(mutant: &Mutant) -> Self {
-        Self {
-            seam: Some(mutant.seam),
-            ..Self::honest()
+    pub const fn adapter(&self) -> ReferenceAdapter {
+        ReferenceAdapter {
+            seam: Some(self.seam),
+            ..ReferenceAdapter::honest()
         }
     }
 }

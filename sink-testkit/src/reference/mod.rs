@@ -1,8 +1,7 @@
-//! A correct in-memory plugin, and deliberately broken variants of it.
+//! A correct in-memory plugin, with which the conformance suite tests itself.
 //!
 //! The broker stores and delivers messages like a queue service or a log. The reference sink and
-//! source pass every case that their profiles declare, including in modes with few guarantees. Each
-//! of the [`mutants`] breaks one rule, to prove that a case detects the violation.
+//! source pass every case that their profiles declare, including in modes with few guarantees.
 
 mod adapter;
 mod broker;
@@ -10,7 +9,7 @@ mod config;
 mod fixture;
 pub(crate) mod memory_queue;
 mod mode;
-pub mod mutants;
+pub(crate) mod mutants;
 mod profiles;
 mod push;
 mod sink;
@@ -18,4 +17,3 @@ mod source;
 mod wire;
 
 pub use adapter::ReferenceAdapter;
-pub use mutants::Mutant;

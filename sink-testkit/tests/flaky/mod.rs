@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
+use sink_testkit::__private::Mutant;
 use sink_testkit::conformance::{Adapter, Fixture, FixtureError, Profile};
-use sink_testkit::reference::{Mutant, ReferenceAdapter};
+use sink_testkit::reference::ReferenceAdapter;
 
 pub(crate) struct FlakyAdapter {
     mutant: &'static Mutant,
@@ -34,7 +35,7 @@ impl Adapter for FlakyAdapter {
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
         let adapter = match self.attempts.fetch_add(1, Ordering::SeqCst) < self.broken_attempts {
-            true => ReferenceAdapter::broken(self.mutant),
+            true => self.mutant.adapter(),
             false => ReferenceAdapter::honest(),
         };
         adapter.fixture(profile).await

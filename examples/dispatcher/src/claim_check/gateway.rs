@@ -15,7 +15,8 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dispatch_api::claim::{ClaimCheck as _, ClaimError, ClaimId, ClaimRef, redeem};
-use host_common::claim_check::{ObjectClaimCheck, last_claim_id, path};
+use host_common::__private::last_claim_id;
+use host_common::claim_check::{ObjectClaimCheck, path};
 use host_common::listen;
 use metrics::counter;
 

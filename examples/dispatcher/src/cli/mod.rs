@@ -38,7 +38,6 @@ pub fn main() -> ExitCode {
 }
 
 /// Like [`main`], with the commit that `--version` prints unless it is empty.
-#[doc(hidden)]
 #[must_use]
 pub fn main_at_commit(commit: &str) -> ExitCode {
     let mut command = parser::command();

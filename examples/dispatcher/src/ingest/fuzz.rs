@@ -41,7 +41,6 @@ fn source(provider: &str) -> Source {
 ///
 /// The first byte selects the provider and, with its high bit, a form. One line each follows for
 /// the query and for every header that the provider reads. The rest is the body.
-#[doc(hidden)]
 pub fn fuzz_verify(data: &[u8]) {
     let Some((&first, data)) = data.split_first() else {
         return;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use host_common::__private::delete_tenant_until;
 use tokio::time::Instant;
 
 use super::{ChangeError, Live, Removed};
@@ -93,7 +94,7 @@ impl Live {
             }
             ErasureStage::Bodies => {
                 if let Some(bodies) = &self.0.bodies {
-                    bodies.delete_tenant_until(tenant, cutoff.at).await?;
+                    delete_tenant_until(bodies, tenant, cutoff.at).await?;
                 }
                 ErasureStage::Remnants
             }

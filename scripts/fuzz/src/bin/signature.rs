@@ -2,4 +2,4 @@
 //! provider, then lines with the query, the values of its headers and the body.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| dispatcher::fuzz_verify(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| dispatcher::__private::fuzz_verify(data));

@@ -147,7 +147,7 @@ fn the_required_methods_detect_corrupt_payloads_and_a_retried_size_rejection() {
         "classifies the broker's size rejection as transient, but not its own",
     ] {
         let mutant = mutants::all().find(|it| it.fault == fault).unwrap();
-        let failure = run(ReferenceAdapter::broken(mutant), SIMPLE, mutant.case).unwrap_err();
+        let failure = run(mutant.adapter(), SIMPLE, mutant.case).unwrap_err();
         assert!(failure.to_string().contains(mutant.says), "{failure}");
     }
 }

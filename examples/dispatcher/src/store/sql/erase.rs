@@ -23,7 +23,7 @@
 use std::time::Duration;
 
 use dispatch_api::message::EnvelopeId;
-use host_common::claim_check::last_claim_id;
+use host_common::__private::last_claim_id;
 use tokio::time::{Instant, sleep};
 
 use super::{DELETE_BATCH, MAX_BULK, Storage, Update, delete_batches};
