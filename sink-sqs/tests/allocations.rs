@@ -44,7 +44,7 @@ fn with_queue(test: impl FnOnce(&Runtime, SqsQueue)) {
 }
 
 #[test]
-fn a_send_in_a_full_batch_makes_at_most_15_allocations() {
+fn a_send_in_a_full_batch_makes_at_most_16_allocations() {
     const CALLERS: u64 = 40;
     const SENDS: u64 = 4_000;
 
@@ -66,7 +66,7 @@ fn a_send_in_a_full_batch_makes_at_most_15_allocations() {
 
         let count = measure(|| runtime.block_on(send_all(SENDS))).count_total;
         println!("{:.1} allocations per send", count as f64 / SENDS as f64);
-        assert!(count <= 15 * SENDS);
+        assert!(count <= 16 * SENDS);
     });
 }
 

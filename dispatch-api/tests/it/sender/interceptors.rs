@@ -1,4 +1,4 @@
-//! Interceptors that know nothing of recalls or of sends that move to the background.
+//! Interceptors that know nothing of recalls or of the task on which a send runs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
+use tracing::{Instrument as _, Span};
 
 use super::order::named;
 use super::queue::{Queue, ROUND_TRIP, message};
@@ -140,9 +141,7 @@ async fn a_bounded_retry_a_replaced_error_or_a_fallback_loses_nothing_and_does_n
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_with_a_short_timeout_keeps_its_task_locals() {
-    tokio::task_local!(static CALLER: ());
-
+async fn every_attempt_of_an_interceptor_runs_in_its_callers_span() {
     struct Reading;
 
     #[async_trait]
@@ -153,10 +152,9 @@ async fn a_slow_reader_with_a_short_timeout_keeps_its_task_locals() {
             hook: &Envelope,
             ctx: &DeliveryContext,
         ) -> SinkResult {
-            let read = || {
-                CALLER
-                    .try_get()
-                    .map_err(|_| SinkError::permanent("NoCaller", ""))
+            let read = || match Span::current().metadata().map(|it| it.name()) {
+                Some("caller") => Ok(()),
+                _ => Err(SinkError::permanent("NoCaller", "")),
             };
 
             read()?;
@@ -165,16 +163,19 @@ async fn a_slow_reader_with_a_short_timeout_keeps_its_task_locals() {
         }
     }
 
+    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
     for ordering in [Ordering::None, Ordering::PerKey] {
-        let sink = InterceptedSink::new(Queue::healthy().sink(ordering), Reading);
-        let sender = Sender::new(sink).timeout(9 * SECOND);
-        let send = |number| CALLER.scope((), sender.send(message(number, 0)));
+        let sink = InterceptedSink::new(faulty_queue(1).sink(ordering), Reading);
+        let sender = Sender::new(sink).timeout(30 * SECOND);
+        let send = |number| {
+            let span = tracing::info_span!("caller");
+            sender.send(message(number, 0)).instrument(span)
+        };
 
-        let (mut results, mut failures) = (stream::iter(0..200).map(send).buffered(16), 0);
+        let mut results = stream::iter(0..200).map(send).buffered(16);
         while let Some(result) = results.next().await {
-            failures += usize::from(result.is_err());
+            result.unwrap();
             sleep(SECOND * 3 / 10).await;
         }
-        assert_eq!(failures, 0, "{ordering:?}");
     }
 }

@@ -1,15 +1,15 @@
 //! No send depends on another send's future being polled.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::plugin::Ordering;
 use dispatch_api::routes::{RouteChange, TenantRoutes};
-use dispatch_api::{Outgoing, Sender, Sink};
+use dispatch_api::{Outcome, Outgoing, Sender, Sink};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -122,47 +122,6 @@ async fn threads_that_await_a_send_for_each_buffered_result_do_not_block_each_ot
     });
     let ended = timeout(HANG_TIMEOUT, JoinSet::from_iter(tasks).join_all()).await;
     ended.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_sink_sees_the_task_locals_of_every_caller_that_blocks_nobody() {
-    tokio::task_local!(static CALLER: u64);
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let seen_by_sink = Arc::clone(&seen);
-    let sender = super::sender(&Scripted::new(move |call| {
-        if CALLER.try_get() == Ok(call.number) && call.attempt == 2 {
-            seen_by_sink.lock().unwrap().push(call.number);
-        }
-        (SECOND, if call.attempt == 1 { busy() } else { stored() })
-    }));
-    let send = |number| CALLER.scope(number, sender.send(plain(number)));
-
-    // Another send is in progress, but the neglected one is not in its way.
-    let mut harmless = Box::pin(send(0));
-    assert!((&mut harmless).now_or_never().is_none());
-    sleep(SECOND).await;
-    send(1).await.unwrap();
-    harmless.await.unwrap();
-    assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [1, 0]);
-
-    // A slow reader neglects its sends, but no other caller is waiting.
-    let mut results = stream::iter(0..20).map(send).buffered(20);
-    while let Some(result) = results.next().await {
-        result.unwrap();
-        sleep(2 * SECOND).await;
-    }
-    assert_eq!(seen.lock().unwrap().len(), 20);
-
-    let mut neglected = Vec::from_iter((20..40).map(send).map(Box::pin));
-    assert!(neglected.iter_mut().all(|it| it.now_or_never().is_none()));
-    try_join_all((40..60).map(send)).await.unwrap();
-    assert_eq!(
-        seen.lock().unwrap()[20..]
-            .iter()
-            .filter(|it| **it >= 40)
-            .count(),
-        20
-    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,18 +239,17 @@ async fn drains_swaps_and_other_senders_do_not_wait_for_unpolled_sends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swap_does_not_wait_for_unpolled_sends_and_its_interceptor_sees_their_task_locals() {
-    tokio::task_local!(static CALLER: ());
+async fn a_swap_does_not_wait_for_unpolled_sends_and_keeps_their_order() {
     let queue = Queue::healthy();
     let routes = table([named("main", queue.sink(Ordering::PerKey))]);
     let routes = Arc::new(TenantRoutes::new(routes));
     let sender = Sender::for_routes(Arc::clone(&routes), "github");
-    let send = |number| CALLER.scope((), sender.send(plain(number)));
+    let send = |number| sender.send(plain(number));
 
     let mut unpolled = try_join_all((0..20).map(send));
     assert!((&mut unpolled).now_or_never().is_none());
     let swap = async {
-        let sink = intercepted(queue.sink(Ordering::PerKey), || CALLER.get());
+        let sink = intercepted(queue.sink(Ordering::PerKey), || ());
         routes
             .swap(table([named("main", sink)]), Instant::now() + SECOND)
             .await
@@ -303,9 +261,12 @@ async fn a_swap_does_not_wait_for_unpolled_sends_and_its_interceptor_sees_their_
     queue.assert_ordered();
 }
 
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_time().build().unwrap()
+}
+
 #[test]
-fn a_runtime_that_is_idle_or_has_ended_blocks_no_other() {
-    let runtime = || Builder::new_current_thread().enable_time().build().unwrap();
+fn sends_block_no_other_once_they_are_dropped_or_their_runtime_has_ended() {
     let run = |sink: Arc<dyn Sink>, ends: bool| {
         let (sender, first) = (Sender::from(sink), runtime());
         let mut stranded = try_join_all((0..50).map(|number| sender.send(plain(number))));
@@ -314,11 +275,17 @@ fn a_runtime_that_is_idle_or_has_ended_blocks_no_other() {
                 .block_on(async { (&mut stranded).now_or_never() })
                 .is_none()
         );
-        let first = (!ends).then_some(first);
+        let (_idle, stranded) = ((!ends).then_some(first), ends.then_some(stranded));
 
         let other = async { timeout(HANG_TIMEOUT, sender.send(plain(50))).await };
         runtime().block_on(other).unwrap().unwrap();
-        first.unwrap_or_else(runtime).block_on(stranded).unwrap();
+        if let Some(stranded) = stranded {
+            let error = runtime().block_on(stranded).unwrap_err();
+            assert_eq!(
+                (error.code(), error.outcome()),
+                ("RuntimeStopped", Outcome::Unknown)
+            );
+        }
     };
 
     std::thread::scope(|scope| {
@@ -327,6 +294,24 @@ fn a_runtime_that_is_idle_or_has_ended_blocks_no_other() {
             scope.spawn(move || run(Scripted::new(|_| (ROUND_TRIP, stored())), ends));
         }
     });
+}
+
+#[test]
+fn a_thread_that_blocks_with_sends_in_flight_causes_no_second_copies() {
+    let sink = Scripted::new(|_| (ROUND_TRIP, stored()));
+    let (sender, blocked) = (super::sender(&sink), runtime());
+    let mut in_flight = try_join_all((0..8).map(|number| sender.send(plain(number))));
+    let polled = blocked.block_on(async { (&mut in_flight).now_or_never() });
+    assert!(polled.is_none());
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| runtime().block_on(sender.send(plain(8))).unwrap());
+        #[expect(clippy::disallowed_methods, reason = "the thread must block")]
+        std::thread::sleep(4 * SECOND);
+        blocked.block_on(in_flight).unwrap();
+    });
+
+    assert_eq!(sink.numbers(), Vec::from_iter(0..9));
 }
 
 #[tokio::test(start_paused = true)]
