@@ -3,8 +3,12 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use crate::contract::capacity::Capacity;
 use crate::contract::codes::CodeKind;
 use crate::contract::error::{Outcome, SinkError};
+
+/// A sender keeps this many batches of one ordering key at the sink.
+const BATCHES_PER_KEY: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
 
 /// The limits of a batcher.
 ///
@@ -38,6 +42,21 @@ pub struct BatchSettings {
     /// the previous one was sent, unless it is flushed. Use it for a destination whose quota counts
     /// requests. Default zero.
     pub partial_interval: Duration,
+}
+
+impl BatchSettings {
+    /// The [capacity](crate::Guarantees::capacity) of a sink whose batcher has these settings.
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        let at_least_one = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
+        let total = at_least_one(self.queue_max_entries);
+        Capacity::Queue {
+            total,
+            per_tenant: at_least_one(self.queue_max_tenant_entries).min(total),
+            per_key: self.max_entries.saturating_mul(BATCHES_PER_KEY),
+            is_adaptive: self.adaptive_inflight,
+        }
+    }
 }
 
 impl Default for BatchSettings {

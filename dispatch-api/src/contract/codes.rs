@@ -54,8 +54,7 @@ impl CodeKind {
 }
 
 /// Whether a `RetryAfter` error with this code comes from the sink itself, which sent nothing.
-#[must_use]
-pub fn is_deferral(code: &str) -> bool {
+pub(crate) fn is_deferral(code: &str) -> bool {
     matches!(
         CodeKind::of(code),
         CodeKind::Deferred | CodeKind::QueueFull | CodeKind::OutOfFiles

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use uuid::Uuid;
+use uuid::{Uuid, Variant, Version};
 
-use crate::support::encoding::sha256_hex;
+use crate::support::encoding::{Fingerprint, sha256_hex};
 
 /// The id of an envelope: a UUID, of version 7 if this crate generated it.
 ///
@@ -277,6 +277,47 @@ impl Envelope {
         let fields = self.fields_mut();
         (fields.source_id, fields.content_type) = (source_id, Some(content_type.into()));
         self
+    }
+
+    /// Replaces the body, as a wrapper does to redact or transform it.
+    ///
+    /// Deduplication and the claim check identify a body by its envelope's id, so a different body
+    /// gets a new id. That id depends only on the old id and the new body, so every attempt has the
+    /// same one. The [idempotency key](Self::idempotency_key) stays, even if the body differs
+    /// between attempts.
+    #[must_use]
+    pub fn with_body(mut self, body: impl Into<Bytes>) -> Self {
+        let body = body.into();
+        if body == *self.body() {
+            return self;
+        }
+
+        let (old, key) = (self.id(), self.idempotency_key().into_owned());
+        // The first six bytes of an id are its time.
+        let (time, digest) = (
+            &old.as_bytes()[..6],
+            Fingerprint::of([old.as_bytes(), &body[..]]),
+        );
+        let mut id = [0; 16];
+        id[..6].copy_from_slice(time);
+        id[6..].copy_from_slice(&digest.0[..10]);
+        let id = uuid::Builder::from_bytes(id).with_variant(Variant::RFC4122);
+
+        let fields = self.fields_mut();
+        fields.id = EnvelopeId(id.with_version(Version::SortRand).into_uuid());
+        (fields.body, fields.sha256) = (body, OnceLock::new());
+        fields.idempotency_key = Some(key);
+        self
+    }
+
+    /// Derives the idempotency key from a caller's deduplication id, unless the envelope has a key
+    /// of its own.
+    pub(crate) fn keyed_by(self, id: &str) -> Self {
+        let has_key = self.fields.idempotency_key.is_some() || self.dedupe_key().is_some();
+        match idempotency_key(self.tenant_id(), self.source_id(), Some(id)) {
+            Some(key) if !has_key => self.with_idempotency_key(key),
+            _ => self,
+        }
     }
 
     /// Sets the tenant.

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::contract::codes::OUT_OF_FILES;
+use crate::contract::codes::{CodeKind, OUT_OF_FILES, is_deferral};
 use crate::support::open_files::{is_out_of_files, is_shortage};
 
 /// Long enough for the requests in flight to return their files.
@@ -237,6 +237,17 @@ impl SinkError {
         self.inner.is_lasting
     }
 
+    /// Whether the sink has sent no request, and its caller offers the delivery again without counting
+    /// an attempt. The sink's queue was full, it was not ready yet, or the delivery was
+    /// [recalled](crate::Sink#queued-and-recalled-deliveries). Do not count this as a failure.
+    #[must_use]
+    pub fn is_deferred(&self) -> bool {
+        match self.class() {
+            ErrorClass::RetryAfter(_) => is_deferral(self.code()),
+            _ => CodeKind::of(self.code()) == CodeKind::Recalled,
+        }
+    }
+
     /// Replaces this error with `TooManyOpenFiles` if the process has run out of files. That error
     /// defers the delivery: it uses no attempt, and opens no circuit breaker.
     ///
@@ -268,6 +279,12 @@ impl SinkError {
     /// Records that another attempt, or another sink, may have stored the message.
     pub(crate) fn with_unknown_outcome(mut self) -> Self {
         self.inner.outcome = Outcome::Unknown;
+        self
+    }
+
+    /// Changes the class to `Config`.
+    pub(crate) fn into_config(mut self) -> Self {
+        self.inner.class = ErrorClass::Config;
         self
     }
 

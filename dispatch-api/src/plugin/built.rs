@@ -46,6 +46,11 @@ pub(crate) enum Identity {
     Registry { key: SinkKey, services: ServicesId },
     /// The sink was built by hand, and only its memory address identifies it.
     Handle(usize),
+    /// The interceptor at this memory address wraps a sink with this identity.
+    Intercepted {
+        inner: Box<Self>,
+        interceptor: usize,
+    },
 }
 
 impl Identity {
@@ -68,15 +73,14 @@ impl BuiltSink {
     /// these sinks is drained while another of them is in use. To wrap one sink, use
     /// [`InterceptedSink`](super::InterceptedSink).
     ///
-    /// A wrapper of several sinks must call [`Sink::guarantees`] on each inner sink whenever its
-    /// own `guarantees` is called, because that is how routes find the inner sinks. If an inner
-    /// sink is of your own type, give that type a [`SinkCore`](super::SinkCore), or wrap the inner
-    /// sink's [`BuiltSink::sink`].
+    /// A wrapper of several sinks must [combine](crate::Guarantees::and) their guarantees, because
+    /// that is how routes find them. If an inner sink is of your own type, give that type a
+    /// [`SinkCore`](super::SinkCore), or wrap the inner sink's [`BuiltSink::sink`].
     #[must_use]
     pub fn new(sink: Arc<dyn Sink>) -> Self {
         let address = Arc::as_ptr(&sink).addr();
         let key = SinkKey::new(HAND_BUILT, &address.into(), Fingerprint::default());
-        Self::of(key, declared(sink), Identity::Handle(address), None)
+        Self::of(key, declared(sink, None), Identity::Handle(address), None)
     }
 
     pub(crate) fn from_recipe(
@@ -135,16 +139,6 @@ pub fn build_keyed(
     build: impl Fn() -> Result<Arc<dyn Sink>, BuildError> + Send + Sync + 'static,
 ) -> Result<BuiltSink, BuildError> {
     BuiltSink::from_recipe(key, Identity::Key, build)
-}
-
-/// Wraps a sink without making it count as built by hand. The wrapper must not affect where or how
-/// the sink delivers.
-#[must_use]
-pub fn wrap_built(built: BuiltSink, wrap: fn(Arc<dyn Sink>) -> Arc<dyn Sink>) -> BuiltSink {
-    let identity = built.identity();
-    let rebuild = built.rebuild();
-    let rebuild = rebuild.map(|rebuild| Arc::new(move || rebuild().map(wrap)) as Rebuild);
-    BuiltSink::of(built.key, wrap(built.sink), identity, rebuild)
 }
 
 /// Identifies a sink by its kind, its canonical options and the fingerprint of its credentials.

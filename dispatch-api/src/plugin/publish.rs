@@ -27,7 +27,7 @@ use crate::contract::description::Description;
 use crate::contract::drain::DrainReport;
 use crate::contract::envelope::Envelope;
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
-use crate::contract::guarantees::{ConcurrencyLimit, Guarantees, Ordering};
+use crate::contract::guarantees::{Guarantees, Ordering};
 use crate::contract::message::additions::invalid_attribute;
 use crate::contract::message::context::DeliveryContext;
 use crate::contract::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
@@ -105,9 +105,6 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
     /// [`Guarantees::supports_attributes`].
     const HAS_FIXED_ATTRIBUTES: bool = false;
 
-    /// See [`Sink::may_read_task_locals`].
-    const MAY_READ_TASK_LOCALS: bool = true;
-
     /// Validates the options and creates the publisher, without network access.
     ///
     /// `problems` contains the problems that were found in reading the options. The affected
@@ -180,7 +177,7 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
         Duration::from_secs(5)
     }
 
-    /// Returns the option `inline_max_bytes`; see [`Sink::inline_max_bytes`]. Default: 64 KiB.
+    /// Returns the option `inline_max_bytes`; see [`Guarantees::inline_max_bytes`]. Default: 64 KiB.
     fn inline_max_bytes(&self) -> NonZeroUsize {
         DEFAULT_INLINE_MAX_BYTES
     }
@@ -193,11 +190,6 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
     /// See [`Sink::ordering_key`].
     fn ordering_key(&self, _envelope: &Envelope, _ctx: &DeliveryContext) -> Option<String> {
         None
-    }
-
-    /// See [`Sink::concurrency_limit`].
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::HostLimited
     }
 
     /// See [`Sink::check`].
@@ -423,26 +415,16 @@ impl<P: Publish> Sink for ManagedSink<P> {
         self.core.deliver(self, envelope, ctx, send).await
     }
 
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        (self.format == Format::Message).then(|| self.publish.inline_max_bytes())
-    }
-
     fn guarantees(&self) -> Guarantees {
-        let guarantees = self.publish.guarantees();
-        self.core
-            .declare(guarantees.with_timeout(self.publish.timeout()))
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.publish.concurrency_limit()
+        let publish = &self.publish;
+        let mut guarantees = publish.guarantees().with_timeout(publish.timeout());
+        guarantees.inline_max_bytes =
+            (self.format == Format::Message).then(|| publish.inline_max_bytes());
+        self.core.declare(guarantees)
     }
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         self.publish.ordering_key(envelope, ctx)
-    }
-
-    fn may_read_task_locals(&self) -> bool {
-        P::MAY_READ_TASK_LOCALS || self.services.claim_check().is_some()
     }
 
     fn describe(&self) -> Option<Description> {

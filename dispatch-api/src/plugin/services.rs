@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::contract::capacity::Concurrency;
 use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 use crate::contract::retry::Draw;
@@ -133,7 +134,7 @@ impl HostServices {
     }
 
     /// Sets the store for bodies that exceed a sink's
-    /// [`inline_max_bytes`](crate::Sink::inline_max_bytes).
+    /// [`inline_max_bytes`](crate::Guarantees::inline_max_bytes).
     ///
     /// A dispatcher uses the claim check of the dispatcher's own services. Any other caller uses
     /// the claim check of the services that the sink was built with.
@@ -261,6 +262,19 @@ impl HostServices {
     #[must_use]
     pub fn is_concurrency_explicit(&self) -> bool {
         self.is_concurrency_explicit
+    }
+
+    /// The limit for a sink that has none of its own.
+    pub(crate) fn limit(&self) -> Concurrency {
+        match self.adaptive_concurrency {
+            true => Concurrency::Auto,
+            false => Concurrency::Fixed(self.sink_concurrency),
+        }
+    }
+
+    /// The same, unless it is the default.
+    pub(crate) fn explicit_limit(&self) -> Option<Concurrency> {
+        self.is_concurrency_explicit.then(|| self.limit())
     }
 
     /// Whether the host's callers wait for their sends. See

@@ -18,8 +18,10 @@ mod adaptive;
     reason = "the model calls a part of it"
 )]
 mod batch;
+#[path = "../../src/contract/capacity.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the model has no engine")]
+mod capacity;
 #[path = "../../src/contract/codes.rs"]
-#[allow(unreachable_pub, reason = "the library exports a part of it")]
 mod codes;
 #[path = "../../src/contract/departure.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the model has no sender")]
@@ -33,7 +35,7 @@ mod support {
     pub(crate) use crate::{adaptive, runtime};
 }
 mod contract {
-    pub(crate) use crate::{codes, departure};
+    pub(crate) use crate::{capacity, codes, departure};
     pub(crate) mod drain {
         pub(crate) use dispatch_api::plugin::DrainReport;
     }

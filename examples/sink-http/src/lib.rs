@@ -40,9 +40,9 @@
 //! | A status in `final_statuses` | `HookRefused` | permanent |
 //! | 408, 425 or 5xx | `Unavailable` | transient, or retry after if the response has `Retry-After` |
 //! | 429 | `Unavailable` | retry after |
-//! | 3xx | `Redirected` | config, retried for five minutes |
-//! | 401 or 403 | `Unauthorized` | config, retried for five minutes |
-//! | 404 | `EndpointNotFound` | config, retried for five minutes |
+//! | 3xx | `Redirected` | config, which a dispatcher retries for five minutes |
+//! | 401 or 403 | `Unauthorized` | config, which a dispatcher retries for five minutes |
+//! | 404 | `EndpointNotFound` | config, which a dispatcher retries for five minutes |
 //! | 410 | `EndpointNotFound` | config |
 //! | Any other status | `HookRefused` | transient |
 //! | The process has too many open files | `TooManyOpenFiles` | retry after, without using an attempt |

@@ -75,8 +75,6 @@ impl Publish for HttpPublisher {
     /// Headers and body.
     type Record = (HeaderMap, Bytes);
 
-    const MAY_READ_TASK_LOCALS: bool = false;
-
     fn new(
         options: HttpOptions,
         services: &HostServices,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
-    CheckStatus, ConcurrencyLimit, Description, Diagnosis, Guarantees, HostServices, ManagedSink,
-    Ordering, Problems, Publish, inline_limit,
+    Capacity, CheckStatus, Description, Diagnosis, Guarantees, HostServices, ManagedSink, Ordering,
+    Problems, Publish, inline_limit,
 };
 use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use rdkafka::producer::future_producer::Delivery;
@@ -46,7 +46,6 @@ impl Publish for KafkaPublisher {
 
     const SUPPORTS_RAW: bool = true;
     const HAS_FIXED_ATTRIBUTES: bool = true;
-    const MAY_READ_TASK_LOCALS: bool = false;
 
     fn new(
         mut options: SinkOptions,
@@ -145,10 +144,7 @@ impl Publish for KafkaPublisher {
             .with_max_message_bytes(self.max_message_bytes)
             .with_attribute_support(true)
             .with_group_support(true)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::SelfLimited
+            .with_capacity(Capacity::Own)
     }
 
     fn hurry(&self) {

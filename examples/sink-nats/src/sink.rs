@@ -74,7 +74,6 @@ impl Publish for NatsPublisher {
     const OPERATION: &'static str = "publish";
     const SUPPORTS_RAW: bool = true;
     const HAS_FIXED_ATTRIBUTES: bool = true;
-    const MAY_READ_TASK_LOCALS: bool = false;
 
     fn new(
         options: SinkOptions,

@@ -1,7 +1,6 @@
 //! The reference sink: correct and as simple as possible.
 
 use std::fmt;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -11,8 +10,8 @@ use dispatch_api::batch::{
 };
 use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, DrainReport, Fingerprint, Guarantees, HostServices, InFlight,
-    Ordering, catch_recorder_panic,
+    Capacity, Description, DrainReport, Fingerprint, Guarantees, HostServices, InFlight, Ordering,
+    catch_recorder_panic,
 };
 use dispatch_api::retry::throttle_after;
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
@@ -172,17 +171,18 @@ impl Sink for ReferenceSink {
         }
     }
 
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        let config = &self.sender.config;
-        (config.format == Format::Message).then_some(config.inline_max_bytes)
-    }
-
     fn guarantees(&self) -> Guarantees {
-        let guarantees = Guarantees::new(!self.is(Mode::NotDurable))
+        let config = &self.sender.config;
+        let mut guarantees = Guarantees::new(!self.is(Mode::NotDurable))
             .with_max_message_bytes(self.sender.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES)
             .with_attribute_support(!self.is(Mode::Bare));
-        if !self.sender.config.is_ordered() {
+        guarantees.inline_max_bytes =
+            (config.format == Format::Message).then_some(config.inline_max_bytes);
+        if self.batcher.is_some() {
+            guarantees.capacity = Capacity::Own;
+        }
+        if !config.is_ordered() {
             return guarantees.with_delay_support(!self.is(Mode::Bare));
         }
 
@@ -190,7 +190,6 @@ impl Sink for ReferenceSink {
             Some(_) => Ordering::PerKey,
             None => Ordering::PerKeyWhenAwaited,
         };
-        let config = &self.sender.config;
         let scope = ["reference", &*config.host, &*config.destination];
         guarantees
             .with_ordering(ordering)
@@ -198,13 +197,6 @@ impl Sink for ReferenceSink {
             .with_deduplication_id_support(true)
             .with_dedup_window(DEDUP_WINDOW)
             .with_dedup_scope(Fingerprint::of(scope.map(str::as_bytes)))
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        match self.batcher {
-            Some(_) => ConcurrencyLimit::SelfLimited,
-            None => ConcurrencyLimit::HostLimited,
-        }
     }
 
     fn describe(&self) -> Option<Description> {

@@ -53,7 +53,7 @@ pub struct DeliveryContext {
     /// the body.
     pub(crate) requires_claim: bool,
     /// The caller has applied the claim check, so the sink must not.
-    pub(crate) is_checked_in: bool,
+    pub(crate) checked_in: Option<EnvelopeId>,
     /// `None` stands for the default, which saves every send an allocation.
     forward_headers: Option<Arc<HeaderForwarding>>,
     origin: Option<Arc<Origin>>,
@@ -83,7 +83,7 @@ impl DeliveryContext {
             replay_id: None,
             claim: None,
             requires_claim: false,
-            is_checked_in: false,
+            checked_in: None,
             forward_headers: None,
             origin: None,
             redelivery: None,
@@ -198,7 +198,7 @@ impl DeliveryContext {
         self
     }
 
-    fn additions_mut(&mut self) -> &mut Additions {
+    pub(crate) fn additions_mut(&mut self) -> &mut Additions {
         Arc::make_mut(self.additions.get_or_insert_default())
     }
 
@@ -318,7 +318,7 @@ impl DeliveryContext {
     /// only at [`Departure::depart`], whatever [`DeliveryContext::deadline`] says.
     ///
     /// Returns `None` unless the caller is a dispatcher, or a [`Sender`](crate::Sender) whose sink
-    /// declares [`max_queued_total`](crate::Guarantees::max_queued_total). A sender's deadline still
+    /// declares [a queue](crate::plugin::Capacity::Queue). A sender's deadline still
     /// applies.
     #[must_use]
     pub fn queued(&self) -> Option<Departure> {
@@ -388,6 +388,22 @@ impl DeliveryContext {
         let own = own.and_then(|additions| additions.deduplication_id.clone());
         let id = own.unwrap_or_else(|| id.to_string());
         deduplication_id(id, replay_id, redelivery, self.sink_mark)
+    }
+
+    /// Returns the context for `envelope`, if a wrapper has replaced the envelope that passed the
+    /// claim check. The reference to the original's body must not be sent in its place.
+    pub(crate) fn for_replacement(&self, envelope: &Envelope) -> Option<Self> {
+        self.checked_in.filter(|id| *id != envelope.id())?;
+        Some(Self {
+            claim: None,
+            requires_claim: false,
+            checked_in: None,
+            ..self.clone()
+        })
+    }
+
+    pub(crate) fn own_deduplication_id(&self) -> Option<&str> {
+        self.additions.as_ref()?.deduplication_id.as_deref()
     }
 
     /// Makes the deduplication id specific to the hook's tenant, because a caller may give one

@@ -41,11 +41,11 @@ impl Overflow {
         // inline limit.
         let is_inline =
             |max: NonZeroUsize| max != NonZeroUsize::MAX && envelope.body().len() <= max.get();
-        if ctx.requires_claim || !sink.inline_max_bytes().is_some_and(is_inline) {
+        let guarantees = sink.guarantees();
+        if ctx.requires_claim || !guarantees.inline_max_bytes.is_some_and(is_inline) {
             return Self::default();
         }
 
-        let guarantees = sink.guarantees();
         let limit = guarantees.max_message_bytes;
         Self {
             can_resend: true,

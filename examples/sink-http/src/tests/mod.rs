@@ -391,7 +391,7 @@ async fn an_applications_sink_keeps_the_limit_that_protects_the_endpoint() {
     let [usual, application] = [HostServices::new(), HostServices::for_application()].map(|it| {
         let sink = HttpSink::from_options(&options, &it).unwrap();
         let host_limit = (it.sink_concurrency(), it.adaptive_concurrency());
-        (sink.guarantees(), sink.concurrency_limit(), host_limit)
+        (sink.guarantees(), host_limit)
     });
 
     assert_eq!(application, usual);

@@ -30,6 +30,8 @@ pub(crate) struct StreamFixture {
     proxy: FaultProxy,
     profile: Profile,
     has_template: bool,
+    /// The constant subject of the newest destination, which is a part of `Nats-Msg-Id`.
+    last_subject: std::sync::Mutex<String>,
     /// The messages that were already read, by stream.
     read: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
     nowhere: Nowhere,
@@ -49,6 +51,7 @@ impl StreamFixture {
             proxy,
             server,
             has_template: profile.mode == TEMPLATE,
+            last_subject: std::sync::Mutex::default(),
             profile: profile.clone(),
             read: Mutex::default(),
             nowhere: Nowhere::open()?,
@@ -74,6 +77,7 @@ impl StreamFixture {
     async fn create_with(&self, name: &str, mut more: Value) -> Result<Destination, FixtureError> {
         more["duplicate_window"] = json!(DUPLICATE_WINDOW.as_nanos() as u64);
         let stream = self.server.destination(name);
+        *self.last_subject.lock().unwrap() = stream.name().to_owned();
         if self.has_template {
             more["subjects"] = json!([format!("{}.>", stream.name())]);
         } else if self.profile.plugin.is_some() {
@@ -131,9 +135,10 @@ fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-/// Returns the deduplication id in the value of `Nats-Msg-Id`.
+/// Returns the deduplication id in the value of `Nats-Msg-Id`. That of a dead letter has no subject.
 pub(crate) fn without_subject(value: &[u8]) -> String {
-    text(value).rsplit_once(' ').unwrap().0.to_owned()
+    let text = text(value);
+    text.rsplit_once(' ').map_or(&*text, |it| it.0).to_owned()
 }
 
 /// Returns the key `tenant/source` for a templated subject, or `None` for a constant subject.
@@ -303,12 +308,7 @@ impl Fixture for StreamFixture {
             if let Some(replay) = message.attribute("ankusa_replay_id") {
                 id = format!("{id}:replay:{replay}");
             }
-            let (subject, _) = message
-                .provider_id
-                .as_ref()
-                .unwrap()
-                .split_once('/')
-                .unwrap();
+            let subject = self.last_subject.lock().unwrap();
             bytes += line("Nats-Msg-Id", format!("{id} {subject}").as_bytes());
         }
         bytes

@@ -61,7 +61,7 @@ async fn a_raw_body_reaches_a_source_built_by_kind() {
     let server = NatsServer::start("");
     server.create_stream().await;
     let sink = sink(&server.address(), &json!({"format": "raw"}));
-    assert_eq!(sink.inline_max_bytes(), None);
+    assert_eq!(sink.guarantees().inline_max_bytes, None);
     let options = json!({"servers": [server.address()], "stream": "HOOKS", "durable": "worker"});
     let source = SourceRegistry::linked()
         .unwrap()

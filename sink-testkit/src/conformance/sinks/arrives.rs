@@ -191,7 +191,11 @@ fn form(content: &Content) -> &'static str {
 
 /// Returns the size of this envelope's message on a first attempt, as the destination counts it.
 pub(super) fn counted(context: &Context<'_>, sink: &Producer<'_>, envelope: &Envelope) -> usize {
-    let inline_max = sink.sink.inline_max_bytes().unwrap_or(NonZeroUsize::MAX);
+    let inline_max = sink
+        .sink
+        .guarantees()
+        .inline_max_bytes
+        .unwrap_or(NonZeroUsize::MAX);
     let ctx = sink.call.checked_in();
     let message = Message::for_delivery(envelope, &ctx, inline_max);
     let stored = expected(context, &message);

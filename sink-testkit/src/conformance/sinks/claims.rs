@@ -99,7 +99,7 @@ async fn a_message_over_the_limit_becomes_a_claim(context: &Context<'_>) -> Chec
     context.shared_services.get_or_init(|| services);
     let sink = context.producer().await?;
     let sink = sink.with_option("max_message_bytes", limit)?;
-    let inline_max = sink.sink.inline_max_bytes();
+    let inline_max = sink.sink.guarantees().inline_max_bytes;
     if context.profile.carries_own_bodies || inline_max.is_none_or(|max| max.get() < BODY) {
         return Err(Failure::unclaimed(FEATURE));
     }

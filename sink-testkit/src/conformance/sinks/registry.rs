@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use dispatch_api::message::HeaderForwarding;
-use dispatch_api::plugin::ConcurrencyLimit;
+use dispatch_api::plugin::Capacity;
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
@@ -121,16 +121,13 @@ async fn routes_keep_a_sink_of_equal_options(context: &Context<'_>) -> Checked {
 async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> Checked {
     let producer = context.producer().await?;
     let (sink, profile) = (&producer.sink, context.profile);
-    // The scheduling hints and the deduplication scope depend on the sink's options, so a profile
+    // The limits and the deduplication scope depend on the sink's options, so a profile
     // does not declare them.
     let mut promised = sink.guarantees();
     promised.timeout = profile.guarantees.timeout;
     promised.dedup_scope = profile.guarantees.dedup_scope;
-    promised.batches = profile.guarantees.batches;
-    promised.default_concurrency = profile.guarantees.default_concurrency;
-    promised.max_queued = profile.guarantees.max_queued;
-    promised.max_queued_total = profile.guarantees.max_queued_total;
-    promised.max_queued_per_key = profile.guarantees.max_queued_per_key;
+    promised.capacity = profile.guarantees.capacity;
+    promised.inline_max_bytes = profile.guarantees.inline_max_bytes;
     // The cases in `additions` run for each feature that the sink declares. The sink may declare
     // more of these features than the profile does, but not fewer.
     promised.supports_attributes &= profile.guarantees.supports_attributes;
@@ -141,20 +138,16 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     check_eq("durable()", &profile.guarantees.durable, &sink.durable())?;
 
     let bounds_itself = profile.has(Capability::Ceilings) || profile.has(Capability::OwnBounds);
-    let declared = match bounds_itself {
-        true => ConcurrencyLimit::SelfLimited,
-        false => ConcurrencyLimit::HostLimited,
-    };
-    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit()).map_err(|failure| {
-        match bounds_itself {
-            true => failure,
-            false => failure.unless_declared("Capability::Ceilings or Capability::OwnBounds"),
-        }
+    let limits_itself = !matches!(sink.guarantees().capacity, Capacity::Host { .. });
+    let step = "whether the capacity is Own or Queue";
+    check_eq(step, &bounds_itself, &limits_itself).map_err(|failure| match bounds_itself {
+        true => failure,
+        false => failure.unless_declared("Capability::Ceilings or Capability::OwnBounds"),
     })?;
 
     if profile.carries_own_bodies {
         // Such a sink sends every body inline, and never uses a claim check.
-        let reported = sink.inline_max_bytes();
+        let reported = sink.guarantees().inline_max_bytes;
         return check_eq("inline_max_bytes", &Some(NonZeroUsize::MAX), &reported);
     }
 
@@ -166,7 +159,7 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
         let reported = context.built(&options)?.sink.guarantees().max_message_bytes;
         check_eq("max_message_bytes", &Some(limit), &reported)?;
     }
-    let reported = context.built(&options)?.sink.inline_max_bytes();
+    let reported = context.built(&options)?.sink.guarantees().inline_max_bytes;
     check_eq("inline_max_bytes", &Some(333), &reported.map(usize::from))
 }
 

@@ -2,15 +2,12 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use dispatch_api::batch::Answer;
 use dispatch_api::message::Message;
-use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, DrainReport, Guarantees, HostServices, Problems,
-};
+use dispatch_api::plugin::{Description, DrainReport, Guarantees, HostServices, Problems};
 use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, Receipt, Sink, SinkError};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -95,8 +92,6 @@ impl BrokenSink {
         let mut properties = Properties {
             durable: self.sink.durable(),
             guarantees: self.sink.guarantees(),
-            limit: self.sink.concurrency_limit(),
-            inline_max_bytes: self.sink.inline_max_bytes(),
             description: self.sink.describe(),
             debug: format!("{:?}", self.sink),
         };
@@ -232,16 +227,8 @@ impl Sink for BrokenSink {
         self.properties().durable
     }
 
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        self.properties().inline_max_bytes
-    }
-
     fn guarantees(&self) -> Guarantees {
         self.properties().guarantees
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.properties().limit
     }
 
     fn describe(&self) -> Option<Description> {

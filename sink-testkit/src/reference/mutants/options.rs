@@ -1,6 +1,6 @@
 //! Sink mutants with defects in their options, their schema, or the properties that they report.
 
-use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, Ordering, Problems, SinkPlugin};
+use dispatch_api::plugin::{Capacity, Fingerprint, Ordering, Problems, SinkPlugin};
 use serde_json::{Map, Value, json};
 
 use super::plugin::{build, world};
@@ -162,16 +162,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Properties(|_, properties| properties.durable = false),
     ),
     Mutant::new(
-        "limits its own concurrency, but reports HostLimited",
+        "limits its own concurrency, but declares Capacity::Host",
         "the_sink_promises_what_its_profile_declares",
-        "concurrency_limit(): expected SelfLimited",
-        Seam::Properties(|_, properties| properties.limit = ConcurrencyLimit::HostLimited),
+        "whether the capacity is Own or Queue: expected true",
+        Seam::Properties(|_, properties| {
+            properties.guarantees.capacity = Capacity::Host { default: None }
+        }),
     ),
     Mutant::new(
         "does not report the configured inline_max_bytes",
         "the_sink_promises_what_its_profile_declares",
         "inline_max_bytes: expected Some(333)",
-        Seam::Properties(|_, properties| properties.inline_max_bytes = None),
+        Seam::Properties(|_, properties| properties.guarantees.inline_max_bytes = None),
     ),
     Mutant::new(
         "describes the wrong destination",

@@ -1,12 +1,11 @@
 //! The arguments that are passed to the code of a sink mutant.
 
 use std::convert::Infallible;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::plugin::{ConcurrencyLimit, Description, Guarantees, HostServices, Problems};
+use dispatch_api::plugin::{Description, Guarantees, HostServices, Problems};
 use dispatch_api::{DeliveryContext, Envelope, Sink};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -114,8 +113,6 @@ pub(in crate::reference) struct Draining {
 pub(in crate::reference) struct Properties {
     pub(super) durable: bool,
     pub(super) guarantees: Guarantees,
-    pub(super) limit: ConcurrencyLimit,
-    pub(super) inline_max_bytes: Option<NonZeroUsize>,
     pub(super) description: Option<Description>,
     pub(super) debug: String,
 }
