@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
-use dispatch_api::plugin::{ConcurrencyLimit, DrainReport, Guarantees};
+use dispatch_api::plugin::{Capacity, DrainReport, Guarantees};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::time::Instant;
 
@@ -72,7 +72,9 @@ impl Sink for QueueSink {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         let sink = self.resolve(envelope)?;
-        match sink.deliver_unboxed(envelope, ctx).await {
+        // Like `sink.deliver`, without a second boxed future.
+        let send = |ctx| sink.send(envelope, ctx);
+        match sink.core.deliver(sink, envelope, ctx, send).await {
             // Other senders wait for a grant to spread. The SDK, which this one replaces, does not.
             Err(error) if error.code() == "KmsAccessDenied" => Err(error.lasting()),
             result => result,
@@ -84,6 +86,7 @@ impl Sink for QueueSink {
             Ok(model) => model.guarantees(),
             // Every message must reach `deliver`, which reports the error.
             Err(_) => Guarantees::new(true)
+                .with_capacity(Capacity::Own)
                 .with_attribute_support(true)
                 .with_delay_support(true)
                 .with_group_support(true)
@@ -93,14 +96,6 @@ impl Sink for QueueSink {
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         self.model.as_ref().ok()?.ordering_key(envelope, ctx)
-    }
-
-    fn may_read_task_locals(&self) -> bool {
-        self.model.as_ref().is_ok_and(SqsSink::may_read_task_locals)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::SelfLimited
     }
 
     fn flush(&self) {

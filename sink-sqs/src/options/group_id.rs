@@ -14,14 +14,12 @@ const ID_MAX_CHARS: usize = 128;
 #[derive(Clone)]
 pub(crate) struct MessageGroup {
     id_of: Arc<dyn Fn(&Envelope) -> String + Send + Sync>,
-    pub(crate) is_template: bool,
 }
 
 impl MessageGroup {
     pub(crate) fn new(group: impl Fn(&Envelope) -> String + Send + Sync + 'static) -> Self {
         Self {
             id_of: Arc::new(group),
-            is_template: false,
         }
     }
 
@@ -48,10 +46,7 @@ impl MessageGroup {
             let (tenant, source) = (envelope.tenant_id(), envelope.source_id());
             template.expand(tenant, source, String::push_str)
         });
-        Ok(Self {
-            id_of,
-            is_template: true,
-        })
+        Ok(Self { id_of })
     }
 
     pub(crate) fn id_of(&self, envelope: &Envelope) -> String {

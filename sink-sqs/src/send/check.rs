@@ -1,7 +1,7 @@
 //! Checks a sink's queue and role without sending a message.
 
-use dispatch_api::plugin::CheckStatus;
-use dispatch_api::{Outcome, Sink as _, SinkError};
+use dispatch_api::plugin::{CheckStatus, Diagnosis};
+use dispatch_api::{Outcome, SinkError};
 use tokio::time::Instant;
 
 use super::SqsSink;
@@ -14,6 +14,29 @@ use crate::wire::{GET_QUEUE_ATTRIBUTES, GetQueueAttributes, QueueAttributesReply
 const METADATA_ALLOWANCE: usize = 64 * 1_024;
 
 impl SqsSink {
+    pub(super) async fn diagnose_queue_and_role(&self, deadline: Instant) -> Diagnosis {
+        // A cached session would hide a trust policy that has been broken since.
+        let client = self.sending.client.clone().with_new_session();
+        let (status, role) = tokio::join!(
+            self.check_queue(&client, deadline),
+            self.check_role(deadline)
+        );
+
+        let warning = match role {
+            Ok(warning) => warning,
+            // Both usually have the same cause.
+            Err(_) if matches!(status, CheckStatus::Failed(_)) => None,
+            Err(error) => Some(format!(
+                "cannot verify that the role requires its external id: {}",
+                error.text()
+            )),
+        };
+
+        let mut diagnosis = Diagnosis::new(status);
+        diagnosis.warnings.extend(warning);
+        diagnosis
+    }
+
     pub(super) async fn check_queue(&self, client: &Client, deadline: Instant) -> CheckStatus {
         let queue_url = self.config.queue.as_str();
         let request = to_json(&GetQueueAttributes {
@@ -103,7 +126,10 @@ impl SqsSink {
 
     pub(super) fn largest_message(&self) -> usize {
         let max = self.config.max_message_bytes;
-        match (self.inline_max_bytes(), self.services.claim_check()) {
+        match (
+            self.is_wrapped().then_some(self.config.inline_max_bytes),
+            self.services.claim_check(),
+        ) {
             (Some(inline), Some(_)) => max.min(inline.get().div_ceil(3) * 4 + METADATA_ALLOWANCE),
             _ => max,
         }

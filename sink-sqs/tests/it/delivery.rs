@@ -111,7 +111,7 @@ async fn a_raw_body_arrives_unchanged_or_fails_permanently_with_the_cause() {
     let mut options = json!(config(&bench.server.queue_url(QUEUE)));
     options["format"] = json!("raw");
     let sink = SqsSink::from_options(&options, &HostServices::new()).unwrap();
-    assert_eq!(sink.inline_max_bytes(), None);
+    assert_eq!(sink.guarantees().inline_max_bytes, None);
     for (body, cause) in [
         (vec![], "empty"),
         (vec![0xff], "not UTF-8"),

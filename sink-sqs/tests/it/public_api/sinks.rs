@@ -8,9 +8,7 @@ use async_trait::async_trait;
 use aws_credential_types::Credentials;
 use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
-use dispatch_api::plugin::{
-    BuiltSink, ConcurrencyLimit, DrainReport, Guarantees, HostServices, Registry,
-};
+use dispatch_api::plugin::{BuiltSink, DrainReport, Guarantees, HostServices, Registry};
 use dispatch_api::routes::NamedSink;
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use serde_json::json;
@@ -115,10 +113,6 @@ impl Sink for Wrapper {
 
     fn ordering_key(&self, hook: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         self.inner().ordering_key(hook, ctx)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.inner().concurrency_limit()
     }
 
     fn flush(&self) {
