@@ -8,28 +8,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use crate::contract::capacity::Concurrency;
 use crate::value;
 
 const MAX_CONCURRENCY: usize = 1_024;
-
-/// The value of a `concurrency` key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Concurrency {
-    /// This number of requests.
-    Fixed(NonZeroUsize),
-    /// An adaptive limit.
-    Auto,
-}
-
-impl Concurrency {
-    /// Returns the number, if there is one.
-    pub fn fixed(self) -> Option<NonZeroUsize> {
-        match self {
-            Self::Fixed(limit) => Some(limit),
-            Self::Auto => None,
-        }
-    }
-}
 
 impl<'de> Deserialize<'de> for Concurrency {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

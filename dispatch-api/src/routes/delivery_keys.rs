@@ -6,13 +6,14 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::concurrency::Concurrency;
 use super::options::{DeliveryOptions, OrderingKey};
+use crate::contract::capacity::Concurrency;
 use crate::field::Field;
 use crate::plugin::options::problems::add_hazard;
 use crate::plugin::options::suggest_keys;
 use crate::plugin::{HostServices, OptionsSchema, Problems, read_options};
 use crate::support::rate_limit::RateLimit;
+use crate::support::rate_limit::RateLimitExt as _;
 
 /// The options that every sink has.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

@@ -13,6 +13,7 @@ use crate::plugin::built::Identity;
 use crate::plugin::options::problems::take_hazards;
 use crate::plugin::options::{split_kind, suggest_keys};
 use crate::plugin::{BuildError, BuiltSink, HostServices, OptionsSchema, Problems, Registry};
+use crate::routes::sink::TemplateExt as _;
 
 impl NamedSink {
     /// Builds a sink from a table of TOML, JSON or another serde format.

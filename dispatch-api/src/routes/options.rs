@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 
+use crate::contract::capacity::Concurrency;
 use crate::contract::envelope::Envelope;
 use crate::field::Field;
 use crate::support::encoding::sha256_hex;
@@ -22,7 +23,7 @@ pub struct DeliveryOptions {
     /// Requires [`Outbox::supports_strict_order`](crate::dispatch::Outbox::supports_strict_order).
     pub ordered: bool,
     /// The maximum number of requests in flight. A sink that
-    /// [batches](crate::plugin::Guarantees::batches) enforces its own limit, which it takes from
+    /// [batches](crate::plugin::Capacity::Queue) enforces its own limit, which it takes from
     /// the [`HostServices`](crate::plugin::HostServices::sink_concurrency) that it is built with.
     pub concurrency: Option<NonZeroUsize>,
     /// Whether the limit on requests in flight adapts to the destination instead of being fixed by
@@ -36,6 +37,14 @@ pub struct DeliveryOptions {
 }
 
 impl DeliveryOptions {
+    /// The option `concurrency`.
+    pub(crate) fn limit(&self) -> Option<Concurrency> {
+        match self.adaptive_concurrency {
+            true => Some(Concurrency::Auto),
+            false => self.concurrency.map(Concurrency::Fixed),
+        }
+    }
+
     /// Returns the hook's ordering key: `tenant/source/value`, or `tenant/source` if it has no
     /// value.
     pub(crate) fn key_of(&self, envelope: &Envelope) -> String {

@@ -16,6 +16,7 @@ use crate::contract::error::SinkError;
 use crate::contract::guarantees::Ordering;
 use crate::contract::sink::Sink;
 use crate::filter::Filter;
+use crate::plugin::Interceptor;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, SinkKey, build_keyed};
 use crate::support::encoding::Fingerprint;
 
@@ -112,6 +113,45 @@ impl NamedSink {
         }
     }
 
+    /// Passes the sink's deliveries through `interceptor`. The last one that you add runs first.
+    ///
+    /// The sink keeps its filter, options and destination. The interceptor also wraps each tenant's
+    /// instance of a template, and the sink that routes build again after a drain.
+    ///
+    /// At a reload, pass a clone of the same `Arc` to keep an unchanged sink running. With another
+    /// `Arc`, the new sink replaces the running one.
+    ///
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use dispatch_api::plugin::{HostServices, Interceptor, Registry};
+    /// # use dispatch_api::routes::NamedSink;
+    /// # use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+    /// struct Redact;
+    ///
+    /// #[async_trait::async_trait]
+    /// impl Interceptor for Redact {
+    ///     async fn deliver(
+    ///         &self,
+    ///         inner: &dyn Sink,
+    ///         hook: &Envelope,
+    ///         ctx: &DeliveryContext,
+    ///     ) -> Result<Receipt, SinkError> {
+    ///         inner.deliver(&hook.clone().with_body("{}"), ctx).await
+    ///     }
+    /// }
+    ///
+    /// # fn build(table: &serde_json::Value) -> Result<(), Box<dyn std::error::Error>> {
+    /// let (registry, services) = (Registry::linked()?, HostServices::new());
+    /// let sink = NamedSink::from_table("main", table, &registry, &services)?;
+    /// let sink = sink.intercept(Arc::new(Redact));
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn intercept<I: Interceptor + ?Sized>(mut self, interceptor: Arc<I>) -> Self {
+        self.slot = Arc::new(self.slot.intercepted(interceptor));
+        self
+    }
+
     /// Sets how deliveries are ordered and limited. Use the same options wherever the name is
     /// routed.
     #[must_use]
@@ -134,25 +174,6 @@ impl NamedSink {
     #[must_use]
     pub fn with_destination(mut self, identity: impl Into<Arc<str>>) -> Self {
         self.destination = Some(identity.into());
-        self
-    }
-
-    /// Declares the ordering of every instance of a template. Otherwise a dispatcher assumes that
-    /// the instances preserve order until it has delivered to the template.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_instance_ordering(self, ordering: Ordering) -> Self {
-        self.slot.instance_ordering.get_or_init(|| ordering);
-        self
-    }
-
-    /// States whether the instances of a template are durable. Otherwise they count as durable.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_instance_durability(self, is_durable: bool) -> Self {
-        if let Some(template) = self.slot.template() {
-            template.is_durable.get_or_init(|| is_durable);
-        }
         self
     }
 
@@ -195,6 +216,25 @@ impl NamedSink {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+}
+
+/// The methods that only the programs of this workspace use.
+#[easy_ext::ext(TemplateExt)]
+pub impl NamedSink {
+    /// Declares the ordering of every instance of a template. Otherwise a dispatcher assumes that
+    /// the instances preserve order until it has delivered to the template.
+    fn with_instance_ordering(self, ordering: Ordering) -> Self {
+        self.slot.instance_ordering.get_or_init(|| ordering);
+        self
+    }
+
+    /// States whether the instances of a template are durable. Otherwise they count as durable.
+    fn with_instance_durability(self, is_durable: bool) -> Self {
+        if let Some(template) = self.slot.template() {
+            template.is_durable.get_or_init(|| is_durable);
+        }
+        self
     }
 }
 

@@ -5,12 +5,13 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use super::lifetime::{Lifetime, Use};
-use super::per_tenant::PerTenant;
+use super::per_tenant::{PerTenant, Wrap};
 use super::shards::hash_of;
 use crate::contract::departure::SinkHealth;
 use crate::contract::guarantees::Ordering;
 use crate::contract::sink::Sink;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, Rebuild, SinkKey};
+use crate::plugin::{InterceptedSink, Interceptor};
 use crate::support::encoding::Fingerprint;
 
 const DESTINATION_DIGITS: usize = 32;
@@ -56,6 +57,32 @@ impl Slot {
             sink,
             instance_ordering: OnceLock::new(),
             origin,
+        }
+    }
+
+    /// Wraps the sink, each instance of a template, and every later rebuild.
+    pub(super) fn intercepted<I: Interceptor + ?Sized>(&self, interceptor: Arc<I>) -> Self {
+        // `wrap` keeps the interceptor alive, so no other one can reuse its address meanwhile.
+        let identity = Identity::Intercepted {
+            inner: Box::new(self.identity.clone()),
+            interceptor: Arc::as_ptr(&interceptor).addr(),
+        };
+        let wrap: Wrap =
+            Arc::new(move |sink| Arc::new(InterceptedSink::new(sink, Arc::clone(&interceptor))));
+
+        let (key, sink) = (self.key.clone(), Arc::clone(&self.sink));
+        let wrapped = match &self.origin {
+            Origin::Hand => Self::new(key, identity, wrap(sink), Origin::Hand),
+            Origin::Recipe(build) => {
+                let (sink, build) = (wrap(sink), Arc::clone(build));
+                let rebuild = Arc::new(move || build().map(&*wrap));
+                Self::new(key, identity, sink, Origin::Recipe(rebuild))
+            }
+            Origin::Template(template) => Self::of_template(key, identity, template.wrapped(wrap)),
+        };
+        Self {
+            instance_ordering: self.instance_ordering.clone(),
+            ..wrapped
         }
     }
 

@@ -81,6 +81,13 @@ pub struct Retired {
 }
 
 impl Retired {
+    /// The sinks that made the change fail, as in [`SwapReport::rejected`]. If there are any, nothing
+    /// has changed, and there is nothing to drain.
+    #[must_use]
+    pub fn rejected(&self) -> &BTreeMap<String, BuildError> {
+        &self.rejected
+    }
+
     /// Waits for the sinks' deliveries in flight, until the deadline at the latest, and closes the
     /// sinks.
     ///

@@ -45,6 +45,8 @@ pub(super) fn unreadable() {
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
     sinks: HashMap<String, SinkMeters>,
+    /// Each sink's counter of successful sends, so that they need no allocation.
+    stored: HashMap<String, Counter>,
     tenants: HashSet<String>,
     tenant_pairs: usize,
     code_pairs: usize,
@@ -126,6 +128,23 @@ impl Meters {
                 self.of(sink, tenant)
                     .config_errors
                     .increment(is_config.into());
+            }
+        });
+    }
+
+    /// Counts the final result of a sender's message at a sink. `code` is empty for a success.
+    pub(crate) fn sent(&mut self, sink: &str, code: &str) {
+        let register = |sink: &str, code: &str| counter!("ankusa_sender_results_total", "sink" => sink.to_owned(), "code" => code.to_owned());
+        catch_recorder_panic(|| {
+            if let Some(stored) = self.stored.get(sink).filter(|_| code.is_empty()) {
+                return stored.increment(1);
+            }
+
+            let label = self.sink_label(sink);
+            let counter = register(label, self.code_label(label, code));
+            counter.increment(1);
+            if code.is_empty() && label == sink {
+                self.stored.insert(sink.to_owned(), counter);
             }
         });
     }

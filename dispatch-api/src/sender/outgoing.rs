@@ -30,10 +30,13 @@ use crate::support::encoding::Fingerprint;
 ///
 /// | Method | SQS standard | SQS FIFO | NATS | Kafka | HTTP |
 /// |---|---|---|---|---|---|
-/// | [`attribute`](Self::attribute) | Up to 10 | Up to 10 | Header | Header | Header |
+/// | [`attribute`](Self::attribute) | 2 to 10 | 2 to 10 | Header | Header | Header |
 /// | [`delay`](Self::delay) | Up to 15 minutes | No | No | No | No |
 /// | [`group`](Self::group) | Fair queuing | Message group | Ordering key | Record key | No |
 /// | [`deduplication_id`](Self::deduplication_id) | No | Yes | Yes | No | No |
+///
+/// The number of SQS attributes depends on the sink's format. [On routes](super::Sender::for_routes),
+/// every sink accepts a group and a deduplication id.
 ///
 /// Every send gives the message a new id, so sending a clone stores a second message. A message
 /// that is converted from an [`Envelope`] keeps the envelope's id and source, and a queue that
@@ -159,6 +162,7 @@ impl Outgoing {
     pub(super) fn into_delivery(
         self,
         source: Cow<'static, str>,
+        is_routed: bool,
         services: &HostServices,
     ) -> (Envelope, DeliveryContext) {
         let has_callers_id = matches!(self.body, Body::Hook(_));
@@ -179,6 +183,9 @@ impl Outgoing {
         }
 
         let mut additions = self.additions;
+        if let Some(id) = additions.deduplication_id.as_deref().filter(|_| is_routed) {
+            envelope = envelope.keyed_by(id);
+        }
         // An invalid id stays as it is, so that the send rejects it.
         if let (Some(tenant), Some(id)) = (envelope.tenant_id(), &mut additions.deduplication_id)
             && is_valid_id(id)

@@ -1,5 +1,6 @@
 //! The warnings about a value that a filter cannot compare or find.
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::field::{Field, Fields};
 use dispatch_api::filter::Filter;
 use dispatch_api::routes::{RouteTable, Routed, TenantRoutes};

@@ -8,6 +8,7 @@ mod consumer;
 mod consumer_sdk;
 mod dispatcher;
 mod handles;
+mod intercept;
 mod link_time;
 mod overflow;
 mod secrets;

@@ -73,12 +73,9 @@ impl Sink for SizeLimitedSink {
         stored()
     }
 
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        Some(self.behavior.inline_max_bytes)
-    }
-
     fn guarantees(&self) -> Guarantees {
         let mut guarantees = Guarantees::new(true).with_ordering(self.behavior.ordering);
+        guarantees.inline_max_bytes = Some(self.behavior.inline_max_bytes);
         guarantees.max_message_bytes = self.behavior.declares_limit.then_some(LIMIT);
         guarantees
     }

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
+use dispatch_api::batch::BatchSettings;
 use dispatch_api::dispatch::{
     Claim, DispatchSettings, Dispatcher, Ended, MemoryOutbox, Outbox, OutboxError, Stop,
 };
 use dispatch_api::message::{EnvelopeId, HeaderForwarding};
 use dispatch_api::plugin::{
-    BuiltSink, Clock, ConcurrencyLimit, DrainReport, Guarantees, HostServices, InFlight, Ordering,
+    BuiltSink, Capacity, Clock, DrainReport, Guarantees, HostServices, InFlight, Ordering,
 };
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
@@ -39,7 +40,7 @@ type Script = dyn Fn(&Call) -> (Duration, SinkResult) + Send + Sync;
 pub(crate) struct Scripted {
     script: Box<Script>,
     ordering: Ordering,
-    limit: ConcurrencyLimit,
+    limit: Capacity,
     in_flight: InFlight,
     began: Instant,
     calls: Mutex<Vec<Call>>,
@@ -56,7 +57,7 @@ impl Scripted {
     pub(crate) fn new(
         script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let limit = ConcurrencyLimit::HostLimited;
+        let limit = capacity(false);
         Self::with(limit, Ordering::None, script)
     }
 
@@ -65,11 +66,11 @@ impl Scripted {
         ordering: Ordering,
         script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Self::with(ConcurrencyLimit::SelfLimited, ordering, script)
+        Self::with(Capacity::Own, ordering, script)
     }
 
     fn with(
-        limit: ConcurrencyLimit,
+        limit: Capacity,
         ordering: Ordering,
         script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -111,16 +112,11 @@ impl Sink for Scripted {
     }
 
     fn guarantees(&self) -> Guarantees {
-        Guarantees::new(true).with_ordering(self.ordering)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.limit
-    }
-
-    /// The limit applies only if the host has a claim check.
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        NonZeroUsize::new(100)
+        // The inline limit applies only if the host has a claim check.
+        Guarantees::new(true)
+            .with_ordering(self.ordering)
+            .with_capacity(self.limit)
+            .with_inline_max_bytes(NonZeroUsize::new(100).unwrap())
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
@@ -144,6 +140,14 @@ pub(crate) fn access_denied() -> SinkResult {
 pub(crate) fn hook(number: u64, tenant: &str) -> Envelope {
     let id = EnvelopeId::v7(number, &[0; 10]);
     Envelope::new(id, "github", number.cast_signed(), "{}").with_tenant(tenant)
+}
+
+/// The capacity of a sink that sends batches, or else of one that its host limits.
+pub(crate) fn capacity(is_batching: bool) -> Capacity {
+    match is_batching {
+        true => BatchSettings::default().capacity(),
+        false => Capacity::Host { default: None },
+    }
 }
 
 pub(crate) fn named(name: &str, sink: &Arc<Scripted>) -> NamedSink {

@@ -6,13 +6,13 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use dispatch_api::__private::{is_deferral, wrap_built};
 use dispatch_api::message::Message;
-use dispatch_api::plugin::{BuiltSink, InterceptedSink, Interceptor, RateLimitedLog};
+use dispatch_api::plugin::{Interceptor, RateLimitedLog};
+use dispatch_api::routes::NamedSink;
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{
@@ -27,6 +27,9 @@ use opentelemetry_sdk::trace::{self, SdkTracerProvider, SpanData};
 
 /// The maximum time that an exiting process waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The status of the span of a delivery that sent no request. Such a span is not exported.
+const DEFERRED: &str = "(deferred)";
 
 /// The process's tracer provider, or `None` if tracing is disabled.
 static PROVIDER: OnceLock<Option<SdkTracerProvider>> = OnceLock::new();
@@ -92,9 +95,8 @@ struct Exporter(SpanExporter, RateLimitedLog);
 
 impl trace::SpanExporter for Exporter {
     async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
-        // Drop the spans of deferred and recalled deliveries, which sent no request.
         batch.retain(|span| match &span.status {
-            Status::Error { description: code } => !is_deferral(code) && code != "Recalled",
+            Status::Error { description: code } => code != DEFERRED,
             _ => true,
         });
         if let Err(error) = self.0.export(batch).await
@@ -203,10 +205,12 @@ pub fn process_in(
 }
 
 /// Wraps a sink so that each attempt gets a span, if tracing is enabled.
-pub fn traced(built: BuiltSink) -> BuiltSink {
+pub fn traced(sink: NamedSink) -> NamedSink {
+    // With the same interceptor, a reload keeps an unchanged sink running.
+    static TRACING: LazyLock<Arc<Tracing>> = LazyLock::new(|| Arc::new(Tracing));
     match provider() {
-        Some(_) => wrap_built(built, |sink| Arc::new(InterceptedSink::new(sink, Tracing))),
-        None => built,
+        Some(_) => sink.intercept(Arc::clone(&TRACING)),
+        None => sink,
     }
 }
 
@@ -231,7 +235,15 @@ impl Interceptor for Tracing {
         if let Err(error) = &result {
             span.set("ankusa.error_class", error.class().as_str());
         }
-        span.end(result.as_ref().err().map(SinkError::code));
+        span.end(
+            result
+                .as_ref()
+                .err()
+                .map(|error| match error.is_deferred() {
+                    true => DEFERRED,
+                    false => error.code(),
+                }),
+        );
         result
     }
 }

@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{NamedSink, RouteChange, RouteTable, TenantRoutes};
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -83,17 +82,12 @@ impl Routing {
     /// Drains the old sinks in the background, so that a silent one delays no other change.
     fn apply(&self, change: &RouteChange) -> Result<()> {
         let retired = self.routes.apply(change);
-        let mut draining = Box::pin(retired.drain(Instant::now() + DRAIN_TIMEOUT));
-        let Some(report) = (&mut draining).now_or_never() else {
-            tokio::spawn(draining);
-            return Ok(());
-        };
-
-        // A change that rejects a sink has no effect, and nothing to drain.
-        match report.rejected.first_key_value() {
-            Some((name, error)) => bail!("sinks.{name}: {error}"),
-            None => Ok(()),
+        if let Some((name, error)) = retired.rejected().first_key_value() {
+            bail!("sinks.{name}: {error}");
         }
+
+        tokio::spawn(retired.drain(Instant::now() + DRAIN_TIMEOUT));
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, Outbox, OutboxError};
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::Ordering;

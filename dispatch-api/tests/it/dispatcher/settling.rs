@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
 use dispatch_api::message::EnvelopeId;

@@ -6,12 +6,13 @@ mod order;
 mod polling;
 mod queue;
 mod rescue;
+mod routed;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::plugin::{ConcurrencyLimit, Ordering, SinkKey};
+use dispatch_api::plugin::{Ordering, SinkKey};
 use dispatch_api::routes::{DeliveryOptions, NamedSink, TenantRoutes};
 use dispatch_api::{ErrorClass, Outcome, Outgoing, Sender, Sink, SinkError};
 use futures_util::FutureExt as _;
@@ -130,7 +131,6 @@ async fn an_outage_ends_every_send_by_the_timeout_with_a_bounded_number_of_attem
 async fn tenants_share_the_concurrency_limit_of_a_sink_and_are_sent_in_order() {
     for (option, expected) in [(None, 8), (NonZeroUsize::new(3), 3)] {
         let sink = Scripted::new(|_| (SECOND, stored()));
-        assert_eq!(sink.concurrency_limit(), ConcurrencyLimit::HostLimited);
         let mut options = DeliveryOptions::default();
         options.concurrency = option;
         let routes = TenantRoutes::new(table([named("main", &sink).with_options(options)]));
@@ -227,20 +227,34 @@ async fn a_send_option_that_one_sink_does_not_support_is_rejected_before_any_del
     let newer = NamedSink::new("a", built(Arc::new(queue.clone()), &json!("a"), ""));
     let routes = TenantRoutes::new(table([newer, named("b", &older)]));
     let text = || Outgoing::text("x");
-    for sender in [sender(&older), Sender::for_routes(routes, "github")] {
-        for (message, cause) in [
-            (text().attribute("kind", "order"), "attributes"),
-            (text().delay(SECOND), "a delay"),
-            (text().group("g"), "message groups"),
-            (text().deduplication_id("d"), "deduplication ids"),
-        ] {
-            let error = sender.send(message).await.unwrap_err();
-            assert_eq!(
-                (error.class(), error.code()),
-                (ErrorClass::Permanent, "Unsupported")
-            );
-            assert!(error.text().contains(cause), "{error}");
-        }
+    let (single, routed) = (sender(&older), Sender::for_routes(routes, "github"));
+    let (permanent, config) = (ErrorClass::Permanent, ErrorClass::Config);
+    for (sender, message, class, cause) in [
+        (
+            &single,
+            text().attribute("kind", "order"),
+            permanent,
+            "attributes",
+        ),
+        (&single, text().delay(SECOND), permanent, "a delay"),
+        (&single, text().group("g"), permanent, "message groups"),
+        (
+            &single,
+            text().deduplication_id("d"),
+            permanent,
+            "deduplication ids",
+        ),
+        (
+            &routed,
+            text().attribute("kind", "order"),
+            config,
+            "attributes",
+        ),
+        (&routed, text().delay(SECOND), config, "a delay"),
+    ] {
+        let error = sender.send(message).await.unwrap_err();
+        assert_eq!((error.class(), error.code()), (class, "Unsupported"));
+        assert!(error.text().contains(cause), "{error}");
     }
     assert!(older.calls().is_empty() && queue.messages().is_empty());
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::batch::{BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
-use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, InterceptedSink, Interceptor, Ordering};
+use dispatch_api::plugin::{Fingerprint, InterceptedSink, Interceptor, Ordering};
 use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Outgoing, Sink};
 use tokio::time::{Instant, sleep};
 
@@ -126,27 +126,15 @@ impl Sink for QueueSink {
     }
 
     fn guarantees(&self) -> Guarantees {
-        let mut guarantees = Guarantees::new(true)
+        Guarantees::new(true)
             .with_ordering(self.ordering)
             .with_group_support(true)
             .with_dedup_scope(self.scope)
-            .with_batches(true);
-        guarantees.max_queued = NonZeroUsize::new(self.settings.queue_max_tenant_entries);
-        guarantees.max_queued_total = NonZeroUsize::new(self.settings.queue_max_entries);
-        guarantees.max_queued_per_key = NonZeroUsize::new(40);
-        guarantees
+            .with_capacity(self.settings.capacity())
     }
 
     fn ordering_key(&self, _: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         ctx.group().map(str::to_owned)
-    }
-
-    fn may_read_task_locals(&self) -> bool {
-        false
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::SelfLimited
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use dispatch_api::dispatch::MemoryOutbox;
 use dispatch_api::message::{EnvelopeId, Message};
 use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, HostServices, InterceptedSink, Interceptor, ManagedSink,
-    Ordering, Problems, Publish,
+    Capacity, Description, HostServices, InterceptedSink, Interceptor, ManagedSink, Ordering,
+    Problems, Publish,
 };
 use dispatch_api::routes::{NamedSink, TenantRoutes};
 use dispatch_api::{DeliveryContext, Envelope, Guarantees, Sender, Sink, SinkError};
@@ -144,11 +144,9 @@ impl Publish for Silent {
     }
 
     fn guarantees(&self) -> Guarantees {
-        Guarantees::new(true).with_ordering(Ordering::PerKey)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::SelfLimited
+        Guarantees::new(true)
+            .with_ordering(Ordering::PerKey)
+            .with_capacity(Capacity::Own)
     }
 }
 

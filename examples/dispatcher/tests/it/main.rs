@@ -16,6 +16,8 @@ mod disk;
 mod machine;
 mod open_files;
 mod operate;
+#[cfg(feature = "nats")]
+mod portable;
 mod postgres;
 mod routing;
 mod secrets;
@@ -29,3 +31,7 @@ mod test_size;
 mod traces;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
+#[cfg(feature = "nats")]
+#[path = "../../../sink-nats/tests/live/wire.rs"]
+#[allow(dead_code, reason = "only the fake NATS server uses it")]
+mod wire;

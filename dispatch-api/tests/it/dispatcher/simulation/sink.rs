@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::batch::{Answer, BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
-use dispatch_api::plugin::{ConcurrencyLimit, DrainReport, Guarantees, Ordering};
+use dispatch_api::plugin::{DrainReport, Guarantees, Ordering};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError};
 use fastrand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::scenario::{FaultKind, Kind, Scenario};
 use super::trace::{Destination, Entry, Hook, Recorder, Request, Response};
+use crate::support::capacity;
 use crate::support::{access_denied, busy, stored};
 
 /// A poison hook fails until this attempt, which is rejected permanently.
@@ -180,15 +181,8 @@ impl Sink for SimulatedSink {
         };
         Guarantees::new(true)
             .with_ordering(ordering)
-            .with_batches(self.kind.batches())
+            .with_capacity(capacity(self.kind.batches()))
             .with_timeout(self.connection.recorder.scenario.timeout())
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        match self.kind.batches() {
-            true => ConcurrencyLimit::SelfLimited,
-            false => ConcurrencyLimit::HostLimited,
-        }
     }
 
     fn flush(&self) {
