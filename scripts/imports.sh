@@ -15,8 +15,10 @@ allowed() {
 }
 
 found=$(
-    # Plugins are examples for outsiders. plugin_copies.sh also rejects hidden names, but has to compile.
-    grep -rn __private sink-sqs examples/sink-* --include='*.rs' || true
+    # The plugins, the small host and the tracing interceptor are examples for outsiders.
+    grep -rn __private sink-sqs examples/sink-* examples/small-host examples/host-common/src/traces.rs --include='*.rs' || true
+    # Only `__private` is hidden, so the rule above leaves them the documented API.
+    git grep -A 1 '^ *#\[doc(hidden)\]' -- '*.rs' | grep -vE 'doc\(hidden\)|mod __private|^--$' || true
     # The contract may not reach an engine through an inline path or a name at the crate root either.
     find dispatch-api/src/contract -name '*.rs' ! -name tests.rs -exec sed -s '/^mod tests {$/,$d; /^ *\/\//d' {} + |
         grep -oE '\bcrate::[{A-Za-z_]+' | grep -vxE 'crate::(contract|support)' |

@@ -125,23 +125,6 @@ impl<O: Outbox> Dispatcher<O> {
         self.controls.open.borrow().clone()
     }
 
-    /// The state of the recently used sinks, ordered by name. It lags by about 100 ms.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn report(&self) -> Arc<[SinkReport]> {
-        Arc::clone(&self.controls.report.borrow())
-    }
-
-    /// Sets how many dispatchers divide each [shared](crate::routes::RateLimit::shared) rate limit.
-    #[doc(hidden)]
-    pub fn share_rates(&self, shares: RateShares) {
-        self.controls.rate_shares.send_if_modified(|current| {
-            let has_changed = *current != shares;
-            *current = shares;
-            has_changed
-        });
-    }
-
     /// Ends the delay of the breakers that block this tenant at this sink, so that a probe is sent
     /// now.
     ///
@@ -231,6 +214,24 @@ impl<O: Outbox> Dispatcher<O> {
         };
         let ((), report) = tokio::join!(draining, driver.finish());
         report
+    }
+}
+
+/// The methods that only the programs of this workspace use.
+#[easy_ext::ext(DispatcherExt)]
+pub impl<O: Outbox> Dispatcher<O> {
+    /// The state of the recently used sinks, ordered by name. It lags by about 100 ms.
+    fn report(&self) -> Arc<[SinkReport]> {
+        Arc::clone(&self.controls.report.borrow())
+    }
+
+    /// Sets how many dispatchers divide each shared rate limit.
+    fn share_rates(&self, shares: RateShares) {
+        self.controls.rate_shares.send_if_modified(|current| {
+            let has_changed = *current != shares;
+            *current = shares;
+            has_changed
+        });
     }
 }
 

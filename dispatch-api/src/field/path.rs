@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use super::Field;
+
 use super::FieldError;
 
 /// The maximum number of segments in a path, which bounds the recursion of the JSON scanner.
@@ -83,5 +85,17 @@ fn split_bracket(text: &str) -> Result<(&str, &str), FieldError> {
             Ok((name, after))
         }
         _ => Err(FieldError::Path),
+    }
+}
+
+/// The methods that only the programs of this workspace use.
+#[easy_ext::ext(FieldExt)]
+pub impl Field {
+    /// The member names and array indexes of a body field. Empty for a header or an invalid path.
+    fn segments(&self) -> Vec<Cow<'_, str>> {
+        match self {
+            Self::Header(_) => Vec::new(),
+            Self::Json(path) => parse(path).unwrap_or_default(),
+        }
     }
 }

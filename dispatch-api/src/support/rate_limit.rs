@@ -23,15 +23,6 @@ impl RateLimit {
         })
     }
 
-    /// Applies the limit to all dispatchers together. The host divides it with
-    /// [`Dispatcher::share_rates`](crate::dispatch::Dispatcher::share_rates).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shared(mut self) -> Self {
-        self.is_shared = true;
-        self
-    }
-
     /// Returns the share of one of `nodes` dispatchers. A limit that is not shared is unchanged.
     pub(crate) fn divided(self, nodes: NonZeroU32) -> Self {
         match self.is_shared {
@@ -42,5 +33,16 @@ impl RateLimit {
             },
             false => self,
         }
+    }
+}
+
+/// The methods that only the programs of this workspace use.
+#[easy_ext::ext(RateLimitExt)]
+pub impl RateLimit {
+    /// Applies the limit to all dispatchers together. The host divides it with
+    /// `DispatcherExt::share_rates`.
+    fn shared(mut self) -> Self {
+        self.is_shared = true;
+        self
     }
 }

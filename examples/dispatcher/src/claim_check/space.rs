@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::routes::TenantRoutes;
 
 use super::ClaimSettings;
@@ -54,7 +55,9 @@ impl InlineLimit {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if cached.is_none_or(|cached| cached.serial != serial) {
             let sinks = self.routes.sinks();
-            let limits = sinks.iter().filter_map(|sink| sink.inline_max_bytes());
+            let limits = sinks
+                .iter()
+                .filter_map(|sink| sink.guarantees().inline_max_bytes);
             let limit = limits.min().map(usize::from);
             *cached = Some(Cached { serial, limit });
         }

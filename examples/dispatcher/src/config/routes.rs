@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::__private::{add_hazard, with_event_id, with_signature_headers};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;

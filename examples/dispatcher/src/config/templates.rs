@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::__private::value;
 use dispatch_api::filter::Filter;
 use dispatch_api::plugin::Problems;

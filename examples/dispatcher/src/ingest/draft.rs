@@ -1,5 +1,6 @@
 //! A request that is being composed: the writable counterpart of `request`.
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::Field;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::filter::Filter;
 use dispatch_api::plugin::Registry;
 use dispatch_api::routes::RouteId;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use dispatch_api::__private::Membership;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::plugin::shown;
 use dispatch_api::routes::{RouteId, Routed, TenantRoutes, no_route};
 use dispatch_api::{Envelope, SinkError};

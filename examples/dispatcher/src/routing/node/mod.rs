@@ -32,6 +32,7 @@ use std::sync::{
 use std::time::Duration;
 
 use dispatch_api::__private::Membership;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::routes::TenantRoutes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::routes::{NamedSink, RouteId};
 
 use super::{RouterState, lock};

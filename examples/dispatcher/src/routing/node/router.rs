@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::__private::apply_forced;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::dispatch::Claim;
 use dispatch_api::routes::{
     NamedSink, RouteChange, RouteId, RouteSnapshot, RouteTable, TenantRoutes,

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use dispatch_api::__private::Denial;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::UNROUTED;
 use dispatch_api::routes::{RouteId, RouteSnapshot, Routed, UNREADABLE};

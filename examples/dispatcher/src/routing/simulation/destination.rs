@@ -4,6 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
 use dispatch_api::__private::build_keyed;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::filter::Filter;
 use dispatch_api::message::{EnvelopeId, HeaderField, HeaderForwarding};
 use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, Ordering, SinkKey};

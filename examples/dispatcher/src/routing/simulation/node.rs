@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::__private::with_sinks_of_tenant;
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
 use dispatch_api::message::HeaderForwarding;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::__private::build_keyed;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop, UNROUTED};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;

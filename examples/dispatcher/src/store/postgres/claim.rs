@@ -1,5 +1,6 @@
 //! Runs the statements of a claim, as [`crate::store::claim`] plans them.
 
+use dispatch_api::__private::prelude::*;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, OutboxError, Tries};
 use dispatch_api::message::EnvelopeId;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use dispatch_api::__private::prelude::*;
 use dispatch_api::__private::{build_keyed, with_sinks_of_tenant};
 use dispatch_api::dispatch::{Dispatcher, Stop};
 use dispatch_api::message::HeaderForwarding;
