@@ -2,6 +2,10 @@
 
 use std::num::NonZeroUsize;
 
+/// The default number of deliveries that a host runs at once for a sink that has no limit of its
+/// own.
+pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
+
 /// How many deliveries a sink can take at once.
 ///
 /// This does not describe [direct](crate::DeliveryContext::direct) deliveries: each is a request of
@@ -12,8 +16,8 @@ pub enum Capacity {
     /// Each delivery is a request, and the host limits their number.
     ///
     /// The limit is the first of these that is set: the sink's option `concurrency`, `default`, the
-    /// [limit](crate::plugin::HostServices::with_sink_concurrency) of the services with which the
-    /// sink was built, and the limit of a dispatcher's services. Otherwise it is 8.
+    /// [limit](crate::plugin::HostServices::with_sink_concurrency) of a dispatcher's services, and
+    /// that of the services with which the sink was built. Otherwise it is 8.
     Host {
         /// The limit that suits this kind of sink.
         default: Option<NonZeroUsize>,
@@ -40,7 +44,7 @@ pub enum Capacity {
 }
 
 /// A limit on requests in flight, which is the value of a `concurrency` key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Concurrency {
     /// This number of requests.
     Fixed(NonZeroUsize),
@@ -99,9 +103,13 @@ impl Capacity {
                 per_key: per_key.min(other_per_key),
                 is_adaptive: is_adaptive && is_other_adaptive,
             },
-            (Self::Host { default }, Self::Host { default: other }) => Self::Host {
-                default: default.zip(other).map(|(one, other)| one.min(other)),
-            },
+            (Self::Host { default }, Self::Host { default: other }) if default != other => {
+                let [one, other] =
+                    [default, other].map(|it| it.unwrap_or(DEFAULT_SINK_CONCURRENCY));
+                Self::Host {
+                    default: Some(one.min(other)),
+                }
+            }
             (host @ Self::Host { .. }, _) | (_, host @ Self::Host { .. }) => host,
             _ => Self::Host { default: None },
         }

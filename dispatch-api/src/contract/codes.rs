@@ -33,6 +33,8 @@ pub(crate) enum CodeKind {
     /// The error concerns only this hook. It does not count toward the circuit breaker, and with
     /// `Config` it dead-letters the hook even under strict order.
     NeedsClaimCheck,
+    /// Another sink may accept the message, so a routed sender reports a `Config` error.
+    Unsupported,
     Other,
 }
 
@@ -48,6 +50,7 @@ impl CodeKind {
             "Recalled" => Self::Recalled,
             "MessageTooLarge" => Self::TooLarge,
             "ClaimCheckMissing" => Self::NeedsClaimCheck,
+            "Unsupported" | "TooManyAttributes" => Self::Unsupported,
             _ => Self::Other,
         }
     }

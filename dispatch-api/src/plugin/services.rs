@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::contract::capacity::Concurrency;
+use crate::contract::capacity::{Concurrency, DEFAULT_SINK_CONCURRENCY};
 use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 use crate::contract::retry::Draw;
@@ -20,10 +20,6 @@ use crate::plugin::restrictions::Restrictions;
 use crate::plugin::runtime_thread::RuntimeThread;
 use crate::plugin::shared_threads::SharedThreads;
 use crate::support::encoding::Fingerprint;
-
-/// The default number of deliveries that a host runs at once for a sink that has no limit of its
-/// own.
-pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
 
 /// The maximum number of destinations that get their own metric label. Each labelled destination
 /// adds up to about 8 kB to a Prometheus scrape.

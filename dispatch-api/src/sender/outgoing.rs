@@ -36,7 +36,7 @@ use crate::support::encoding::Fingerprint;
 /// | [`deduplication_id`](Self::deduplication_id) | No | Yes | Yes | No | No |
 ///
 /// The number of SQS attributes depends on the sink's format. [On routes](super::Sender::for_routes),
-/// every sink accepts a group and a deduplication id.
+/// each of these sinks accepts a group and a deduplication id.
 ///
 /// Every send gives the message a new id, so sending a clone stores a second message. A message
 /// that is converted from an [`Envelope`] keeps the envelope's id and source, and a queue that

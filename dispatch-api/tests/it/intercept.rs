@@ -1,9 +1,11 @@
 //! Interceptors of configured sinks, wrappers of several sinks, and changed bodies.
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
 use dispatch_api::dispatch::MemoryOutbox;
 use dispatch_api::message::{Content, Message};
 use dispatch_api::plugin::{
@@ -16,7 +18,9 @@ use serde_json::{Value, json};
 use sink_testkit::doubles::{MemoryClaimCheck, RecordingSink};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SECOND, SinkResult, hook, services, settings, start_with, table};
+use crate::support::{
+    SECOND, Scripted, SinkResult, hook, outbox, services, settings, start_with, stored, table,
+};
 
 /// Returns its address and the message's body as its receipt.
 #[derive(Debug)]
@@ -175,6 +179,69 @@ async fn a_message_with_a_changed_body_never_refers_to_the_original() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_unchanged_body_does_not_overtake_a_changed_one_that_is_being_stored() {
+    struct EnlargeFirst;
+
+    #[async_trait]
+    impl Interceptor for EnlargeFirst {
+        async fn deliver(
+            &self,
+            inner: &dyn Sink,
+            hook: &Envelope,
+            ctx: &DeliveryContext,
+        ) -> SinkResult {
+            match hook.received_at() {
+                1 => {
+                    inner
+                        .deliver(&hook.clone().with_body("x".repeat(200)), ctx)
+                        .await
+                }
+                _ => inner.deliver(hook, ctx).await,
+            }
+        }
+    }
+
+    #[derive(Debug)]
+    struct SlowStore(MemoryClaimCheck);
+
+    #[async_trait]
+    impl ClaimCheck for SlowStore {
+        async fn check_in(&self, hook: &Envelope) -> Result<ClaimRef, SinkError> {
+            sleep(SECOND).await;
+            self.0.check_in(hook).await
+        }
+
+        async fn fetch(&self, claim: &ClaimRef) -> Result<Bytes, ClaimError> {
+            self.0.fetch(claim).await
+        }
+    }
+
+    static ORDERED: LazyLock<Arc<Scripted>> =
+        LazyLock::new(|| Scripted::self_limited(Ordering::PerKey, |_| (SECOND / 10, stored())));
+    static PLUGIN: SinkPlugin = SinkPlugin::new(
+        "ordered",
+        "",
+        || json!({}),
+        |_, _| Ok(Arc::<Scripted>::clone(&ORDERED)),
+    );
+    let services = services().with_claim_check(Arc::new(SlowStore(MemoryClaimCheck::new())));
+    let built = Registry::with([&PLUGIN])
+        .unwrap()
+        .build("ordered", &json!({}), &services);
+    let sink = NamedSink::new("main", built.unwrap()).intercept(Arc::new(EnlargeFirst));
+
+    let _running = start_with(
+        services,
+        outbox(1..=3, "acme", "main"),
+        settings(),
+        table([sink]),
+    );
+    sleep(5 * SECOND).await;
+
+    assert_eq!(ORDERED.numbers(), [1, 2, 3]);
+}
+
 /// Delivers to two sinks, whose guarantees it has read once.
 #[derive(Debug)]
 struct Both([Arc<dyn Sink>; 2], Guarantees);
@@ -232,6 +299,19 @@ fn two_sinks_promise_what_both_do_within_the_limits_of_each() {
     assert_eq!(fifo.clone().and(fifo.clone()), fifo);
     assert_eq!(fifo.clone().and(volatile.clone()), expected);
     assert_eq!(volatile.and(fifo), expected);
+
+    let usual = Guarantees::new(true);
+    for (own, expected) in [(2, 2), (64, 8)] {
+        let both = usual
+            .clone()
+            .with_default_concurrency(limit(own))
+            .with_timeout(SECOND)
+            .and(usual.clone());
+        assert_eq!(
+            both,
+            usual.clone().with_default_concurrency(limit(expected))
+        );
+    }
 }
 
 #[tokio::test]

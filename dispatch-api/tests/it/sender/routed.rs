@@ -11,6 +11,7 @@ use dispatch_api::plugin::{
 use dispatch_api::routes::{NamedSink, TenantRoutes};
 use dispatch_api::{
     DeliveryContext, DrainReport, Envelope, ErrorClass, Guarantees, Outgoing, Sender, Sink,
+    SinkError,
 };
 use futures_util::future::try_join_all;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
@@ -45,7 +46,7 @@ impl Publish for Slow {
         Description::new("slow", "localhost", "nowhere")
     }
 
-    fn encode(&self, _: &Message<'_>) -> Result<(), dispatch_api::SinkError> {
+    fn encode(&self, _: &Message<'_>) -> Result<(), SinkError> {
         Ok(())
     }
 
@@ -159,6 +160,13 @@ async fn on_routes_every_sink_accepts_a_group_and_a_deduplication_id_but_not_a_d
             expected
         );
     }
+
+    let crowded = Scripted::new(|_| (SECOND, Err(SinkError::permanent("TooManyAttributes", ""))));
+    let error = sender_to([named("main", &crowded)])
+        .send("x")
+        .await
+        .unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Config);
 
     // The caller of a single sink has chosen that sink.
     let error = Sender::new(Declaring(plain, Mutex::default()))
