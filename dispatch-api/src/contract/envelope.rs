@@ -283,8 +283,9 @@ impl Envelope {
     ///
     /// Deduplication and the claim check identify a body by its envelope's id, so a different body
     /// gets a new id. That id depends only on the old id and the new body, so every attempt has the
-    /// same one. The [idempotency key](Self::idempotency_key) stays, even if the body differs
-    /// between attempts.
+    /// same one. If the body differs between attempts, as it does with a nonce, a FIFO queue can
+    /// store both copies. The [idempotency key](Self::idempotency_key) always stays, so use this
+    /// method only for another form of the same message.
     #[must_use]
     pub fn with_body(mut self, body: impl Into<Bytes>) -> Self {
         let body = body.into();
