@@ -7,7 +7,7 @@
 //! 1. `Ok` means stored at the tenant's destination, by the sink that the caller passed.
 //! 2. Declared order and concurrency hold, the former also across a swap.
 //! 3. Every call ends, and succeeds unless it was cancelled or its runtime stopped. A revocation
-//!    fails no delivery for good.
+//!    fails no delivery for good. Only a `Sender` may wait for an idle runtime.
 //! 4. A cancelled receive that is called again, on any runtime, costs no message an attempt.
 //! 5. No task or connection outlives its handles.
 //! 6. A `Consumer` keeps its concurrency and each FIFO group's order, and deletes exactly the

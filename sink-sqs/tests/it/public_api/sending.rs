@@ -89,6 +89,13 @@ impl<'a> Sending<'a> {
     }
 
     pub(super) fn act(&mut self, action: SendAction, runtimes: &Runtimes, runtime: usize) {
+        // A send on an idle runtime keeps its place, so later ones may wait until that runtime runs
+        // or ends.
+        let mut stranded = self.spawned.iter().flat_map(|it| &it.unknown);
+        if stranded.any(|entry| entry.is_sent) {
+            self.join_spawned(runtimes);
+        }
+
         // Later requests overtake this one, unless the sink prevents it.
         self.server.clear_faults();
         self.server
@@ -314,13 +321,6 @@ impl<'a> Sending<'a> {
             // test covers that case.
             hook.is_large = false;
             count("skipped: an upload on an idle runtime");
-        }
-        for hook in &mut hooks {
-            if hook.via == Via::Sender && !self.sink_of(hook.tenant).spec.batches {
-                // Its eight deliveries in flight could all be on the idle runtime.
-                hook.via = Via::Batched;
-                count("skipped: a sender's whole concurrency on an idle runtime");
-            }
         }
         let mut unknown = self.entries(&hooks);
         for entry in unknown.iter_mut().filter(|entry| entry.is_sent) {
