@@ -8,7 +8,7 @@ use dispatch_api::dispatch::End;
 use dispatch_api::retry::RetryPolicy;
 
 use super::scenario::{Action, BURST, Kind, OWNER, Scenario};
-use super::trace::{Destination, Hook, Request, Response, Trace};
+use super::trace::{Destination, Request, Response, Trace};
 use crate::support::{CheckResult, SECOND, ensure};
 
 /// Returns the first violation of each invariant.
@@ -164,11 +164,16 @@ impl Checker<'_> {
         let mut key_free_at = vec![Duration::ZERO; self.scenario.keys];
         for hook in self.trace.hooks.iter().filter(|hook| hook.tenant == tenant) {
             let mut due = hook.accepted.max(key_free_at[hook.key]);
+            // A hook holds its key from its first failure on, and under strict order from the start.
+            let mut holds_key = self.scenario.is_strict;
             for settlement in &hook.settlements {
                 waits.push(due..settlement.at);
                 match settlement.end {
-                    End::Retry(backoff, _) => due = settlement.at + backoff,
-                    _ if self.scenario.is_strict => {
+                    End::Retry(backoff, _) => {
+                        due = settlement.at + backoff;
+                        holds_key |= self.scenario.kind.orders() && !backoff.is_zero();
+                    }
+                    _ if holds_key => {
                         key_free_at[hook.key] = key_free_at[hook.key].max(settlement.at);
                     }
                     _ => {}
@@ -189,23 +194,6 @@ impl Checker<'_> {
                 );
             }
         }
-        // The backlog of a strict key moves one hook per claim, which delays its own tenant only.
-        if self.scenario.is_strict
-            && let Some(renamed) = self.trace.time_of(Action::Rename)
-        {
-            let backlog = self
-                .trace
-                .hooks
-                .iter()
-                .filter(|hook| hook.tenant == tenant && hook.accepted <= renamed)
-                .count();
-            exemptions.push(
-                renamed
-                    ..renamed
-                        + self.round(self.scenario.max_latency())
-                        + self.scenario.store_latency * 2 * backlog as u32,
-            );
-        }
         // A slow tenant may fill the slots of a sink that no other tenant has used lately.
         let mut last_use: Option<&Request> = None;
         for (request, entry) in self.trace.entries() {
@@ -222,8 +210,8 @@ impl Checker<'_> {
                 exemptions.push(request.during.clone());
             }
         }
-        // A move to another sink that breaks strict order also changes which hook blocks the key.
-        if self.scenario.is_strict
+        // A move to another sink that breaks the order also changes which hook blocks the key.
+        if (self.scenario.is_strict || self.scenario.kind.orders())
             && let Some(moved) = self.unordered_move(tenant)
         {
             exemptions.push(moved..Duration::MAX / 2);
@@ -321,6 +309,8 @@ impl Checker<'_> {
         Ok(())
     }
 
+    /// Checks that a hook is stored only after the earlier hooks of its key have been stored or
+    /// rejected. Without strict order, it may overtake those that left together with it.
     fn order(&self) -> CheckResult {
         let Scenario {
             kind, is_strict, ..
@@ -328,9 +318,16 @@ impl Checker<'_> {
         if !kind.orders() && !is_strict {
             return Ok(());
         }
-        // Hooks that have arrived, or that lost their position by failing.
-        let mut exempt = BTreeSet::new();
-        let mut last_arrival = BTreeMap::new();
+        let left_together = |one: &Request, other: &Request| {
+            let is_wave = kind == Kind::Pipelined && one.during.start == other.during.start;
+            !is_strict && (is_wave || std::ptr::eq(one, other))
+        };
+
+        let mut unfinished = BTreeMap::<_, BTreeMap<usize, Option<&Request>>>::new();
+        for (number, hook) in self.trace.hooks.iter().enumerate() {
+            let of_key = unfinished.entry((hook.tenant, hook.key)).or_default();
+            of_key.insert(number, None);
+        }
         let mut last_request: BTreeMap<_, &Request> = BTreeMap::new();
         for (request, entry) in self.trace.entries() {
             let (number, hook) = (entry.hook, &self.trace.hooks[entry.hook]);
@@ -342,43 +339,41 @@ impl Checker<'_> {
             }
             let key = (hook.tenant, hook.key);
             if let Some(last) = last_request.insert(key, request) {
-                let may_overlap =
-                    !is_strict && (kind == Kind::Pipelined || std::ptr::eq(last, request));
                 ensure!(
-                    may_overlap
+                    left_together(last, request)
                         || last.during.end <= request.during.start
                         || self.is_interrupted(last),
                     "hook {number} was sent while its key had a request in flight"
                 );
             }
-            // A pipelined sink has already sent the following hooks when a throttle arrives.
-            let keeps_position = is_strict
-                || (matches!(entry.response, Response::Throttled(_)) && kind != Kind::Pipelined);
-            if entry.response.is_stored() && exempt.insert(number) {
-                let last = last_arrival.insert(key, number);
-                ensure!(last < Some(number), "hook {number} arrived after {last:?}");
-            } else if !keeps_position {
-                exempt.insert(number);
+
+            let of_key = unfinished.get_mut(&key).unwrap();
+            for (earlier, last) in of_key.range(..number) {
+                ensure!(
+                    last.is_some_and(|last| left_together(last, request)),
+                    "hook {number} was sent before hook {earlier} had ended"
+                );
+            }
+            if entry.response.is_stored() || entry.response == Response::Rejected {
+                of_key.remove(&number);
+            } else if let Some(last) = of_key.get_mut(&number) {
+                *last = Some(request);
             }
         }
         Ok(())
     }
 
     /// Returns the time at which the tenant's backlog moved without an ordering guarantee: to
-    /// another destination, or to a new name while some of it could not be claimed.
+    /// another destination, or to a new name during a pause.
     fn unordered_move(&self, tenant: usize) -> Option<Duration> {
         let swapped = self
             .trace
             .time_of(Action::SwapOwner)
             .filter(|_| tenant == OWNER);
         let renamed = self.trace.time_of(Action::Rename).filter(|renamed| {
-            let is_paused = self.trace.operations.iter().any(|operation| {
+            self.trace.operations.iter().any(|operation| {
                 matches!(operation.action, Action::Pause(_)) && *renamed <= operation.during.end
-            });
-            let has_backoff = |hook: &Hook| {
-                hook.tenant == tenant && hook.accepted <= *renamed && hook.settlements.len() > 1
-            };
-            is_paused || (self.scenario.is_strict && self.trace.hooks.iter().any(has_backoff))
+            })
         });
         swapped.into_iter().chain(renamed).min()
     }

@@ -51,7 +51,7 @@ pub(super) fn describe(member: &Member) -> Sink {
         filter: member.filter.as_ref().map(kind),
         order: match (member.is_strict, member.keeps_order) {
             (true, _) => Order::Strict,
-            (false, true) => Order::FirstAttempts,
+            (false, true) => Order::PerKey,
             (false, false) => Order::None,
         },
     }
@@ -67,7 +67,7 @@ pub(super) struct Builder<'a> {
 impl Builder<'_> {
     /// `revision` is zero for a sink of the file.
     pub(super) fn sink(&self, sink: &Sink, revision: i64) -> NamedSink {
-        let is_fifo = sink.order == Order::FirstAttempts;
+        let is_fifo = sink.order == Order::PerKey;
         let secret = if revision == 0 { self.file.secret } else { 0 };
         let options = json!([sink.destination, is_fifo, secret, revision]);
         let key = SinkKey::new("simulated", &options, Fingerprint::of([]));
@@ -85,7 +85,7 @@ impl Builder<'_> {
         let built = built.expect("the closure cannot fail");
         let mut options = DeliveryOptions::default();
         options.ordered = sink.order == Order::Strict;
-        options.ordering_key = options.ordered.then(|| OrderingKey::header("key"));
+        options.ordering_key = (sink.order != Order::None).then(|| OrderingKey::header("key"));
         let named = NamedSink::new(&*sink.name, built)
             .with_options(options)
             .with_destination(sink.destination.to_string());
@@ -147,8 +147,8 @@ impl dispatch_api::Sink for Recorder {
                     db.history.hook(number).rejections.insert(destination);
                     Err(SinkError::permanent(REJECTED, "rejected"))
                 }
-                // Only a strict sink has a key. It must treat this error like a transient one.
-                Some(_) if ctx.ordering_key().is_some() && destination % 2 == 1 => {
+                // A strict sink must treat this error like a transient one.
+                Some(_) if ctx.ordering_key().is_some() && !self.is_fifo && destination % 2 == 1 => {
                     Err(SinkError::config("Missing", "missing"))
                 }
                 Some(_) => Err(SinkError::transient(Outcome::NotStored, "Down", "down")),

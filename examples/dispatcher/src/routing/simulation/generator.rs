@@ -61,7 +61,7 @@ impl Scenario {
         let orders: &[Order] = match rng.u8(..6) {
             0 | 1 => &[Order::None],
             2..=4 => &[Order::Strict],
-            _ => &[Order::None, Order::FirstAttempts, Order::Strict],
+            _ => &[Order::None, Order::PerKey, Order::Strict],
         };
         let scenario = Self {
             seed,

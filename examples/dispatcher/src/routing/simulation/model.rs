@@ -23,7 +23,7 @@ pub(super) fn followed_tenant(source: &str) -> Option<&str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
     None,
-    FirstAttempts,
+    PerKey,
     Strict,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Debug for Sink {
         }
         f.write_str(match self.order {
             Order::None => "",
-            Order::FirstAttempts => "/fifo",
+            Order::PerKey => "/fifo",
             Order::Strict => "/strict",
         })
     }

@@ -309,7 +309,7 @@ impl Database {
         for Place { due, hook } in places {
             let id = (hook, read.start.cursor.lane.sink.clone());
             let row = self.pending.get_mut(&id).expect("it is pending");
-            let is_delayed = row.tries.attempts > 0 && read.ordering != Ordering::FirstAttempts;
+            let is_delayed = row.tries.attempts > 0 && read.ordering != Ordering::PerKey;
             let delay = if is_delayed { read.retry_delay } else { 0 };
             if due + delay > now || rows.len() == read.max_rows {
                 continue;

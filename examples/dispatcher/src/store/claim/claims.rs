@@ -12,7 +12,7 @@ use crate::model::Lane;
 pub(crate) enum Ordering {
     None,
     /// First attempts are made in acceptance order.
-    FirstAttempts,
+    PerKey,
     /// In addition, a failing delivery blocks its ordering key.
     Strict,
 }

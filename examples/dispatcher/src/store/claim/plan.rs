@@ -166,7 +166,7 @@ impl NodeState {
                 claim.is_ordered(sink, tenant),
             ) {
                 (true, _) => Ordering::Strict,
-                (false, true) => Ordering::FirstAttempts,
+                (false, true) => Ordering::PerKey,
                 (false, false) => Ordering::None,
             };
             if ordering == Ordering::None {

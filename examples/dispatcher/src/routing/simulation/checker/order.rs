@@ -1,4 +1,4 @@
-//! A destination with strict order gets the hooks of a key in the order of their acceptance.
+//! A destination that keeps order gets the hooks of a key in the order of their acceptance.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) fn check(cases: &[Case<'_>]) -> Vec<Violation> {
             let Some(receipt) = receipts.find(|it| it.destination == destination) else {
                 continue;
             };
-            if !case.is_strict_at(destination) {
+            if !case.is_ordered_at(destination) {
                 continue;
             }
             // A received hook can be sent before an earlier enqueued one is routed.
@@ -30,7 +30,7 @@ pub(super) fn check(cases: &[Case<'_>]) -> Vec<Violation> {
             let (earlier, later) = (keys.entry(key).or_default(), Arrival { case, receipt });
             if let Some(overtaken) = earlier.iter().find(|it| it.is_overtaken_by(&later)) {
                 violations.push(Violation {
-                    rule: "strict order is never inverted",
+                    rule: "order is never inverted",
                     hooks: vec![overtaken.case.number, case.number],
                     text: format!("at d{destination}"),
                 });
@@ -42,14 +42,13 @@ pub(super) fn check(cases: &[Case<'_>]) -> Vec<Violation> {
 }
 
 impl Case<'_> {
-    fn is_strict_at(&self, destination: u8) -> bool {
-        let is_strict =
-            |sink: &Sink| sink.destination != destination || sink.order == Order::Strict;
+    fn is_ordered_at(&self, destination: u8) -> bool {
+        let is_ordered = |sink: &Sink| sink.destination != destination || sink.order != Order::None;
         let differs = |load: &&Load| {
             let own = self.sinks(&load.routes);
             load.is_embedder && self.active().any(|sinks| sinks != own)
         };
-        self.all().flatten().all(is_strict)
+        self.all().flatten().all(is_ordered)
             && self.applies(&[
                 (self.accepted.is_replayed, "checks of order: replayed"),
                 (
