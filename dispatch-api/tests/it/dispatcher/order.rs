@@ -1,21 +1,170 @@
 //! The order of deliveries to sinks that preserve order.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
-use dispatch_api::dispatch::{Dispatcher, MemoryOutbox};
-use dispatch_api::message::{EnvelopeId, HeaderForwarding};
+use dispatch_api::dispatch::{
+    Claim, Dispatcher, DueDelivery, End, Ended, MemoryOutbox, Outbox, OutboxError,
+};
+use dispatch_api::message::{EnvelopeId, HeaderField, HeaderForwarding};
 use dispatch_api::plugin::Ordering;
-use dispatch_api::routes::DeliveryOptions;
+use dispatch_api::routes::{DeliveryOptions, OrderingKey, RouteTable};
 use dispatch_api::{Envelope, SinkError};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    FailingOutbox, NEVER, SECOND, Scripted, named, outbox, services, settings, start, start_with,
-    stored, table,
+    FailingOutbox, NEVER, SECOND, Scripted, access_denied, busy, hook, named, outbox, services,
+    settings, start, start_with, stored, table,
 };
+
+const ORDERINGS: [Ordering; 2] = [Ordering::PerKey, Ordering::PerKeyWhenAwaited];
+
+/// Hooks whose ordering key is their number modulo `keys`.
+fn keyed(count: u64, keys: u64) -> impl Iterator<Item = Envelope> {
+    (0..count).map(move |number| {
+        hook(number, "acme").with_headers([HeaderField::new("key", (number % keys).to_string())])
+    })
+}
+
+fn keyed_outbox(count: u64, keys: u64) -> MemoryOutbox {
+    let outbox = MemoryOutbox::new();
+    keyed(count, keys).for_each(|hook| outbox.push(&hook, ["main"]));
+    outbox
+}
+
+fn keyed_table(sink: &Arc<Scripted>) -> RouteTable {
+    let mut options = DeliveryOptions::default();
+    options.ordering_key = Some(OrderingKey::header("key"));
+    table([named("main", sink).with_options(options)])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_fails_delays_no_other_key_and_recovers_in_order_at_its_old_rate() {
+    // Each key's backlog is released in three portions.
+    const COUNT: u64 = 7_500;
+    const RECOVERY: u32 = 3_600;
+    let latency = SECOND / 50;
+
+    for ordering in ORDERINGS {
+        let mut spans = Vec::new();
+        for has_outage in [false, true] {
+            let fails = move |number, at| has_outage && number % 3 == 0 && at < RECOVERY * SECOND;
+            let sink =
+                Scripted::self_limited(ordering, move |call| match fails(call.number, call.at) {
+                    true => (latency, busy()),
+                    false => (latency, stored()),
+                });
+            let running = start(keyed_outbox(COUNT, 3), settings(), keyed_table(&sink));
+            sleep(2 * RECOVERY * SECOND).await;
+
+            assert!(running.outbox.is_empty(), "{ordering:?}");
+            let calls = sink.calls();
+            spans.push([0, 1, 2].map(|key| {
+                let of_key = calls.iter().filter(|it| it.number % 3 == key);
+                let stored = Vec::from_iter(of_key.filter(|it| !fails(it.number, it.at)));
+                let numbers = stored.iter().map(|it| it.number);
+                assert!(numbers.eq((key..COUNT).step_by(3)), "{ordering:?}");
+                stored[0].at..stored[stored.len() - 1].at
+            }));
+        }
+
+        // Simulated time. The failures of the first wave may open the breaker for a second.
+        let (healthy, outage) = (&spans[0], &spans[1]);
+        let limit = healthy[0].end * 10 / 9;
+        assert!(outage[1].end <= limit + 2 * SECOND, "{spans:?}");
+        assert!(outage[0].end - outage[0].start <= limit, "{spans:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permanent_or_configuration_error_dead_letters_its_hook_and_the_key_continues() {
+    let errors = [Err(SinkError::permanent("Rejected", "")), access_denied()];
+    for (ordering, error) in ORDERINGS
+        .into_iter()
+        .flat_map(|it| errors.clone().map(|error| (it, error)))
+    {
+        let sink = Scripted::self_limited(ordering, move |call| match call.number {
+            1 => (SECOND, error.clone()),
+            _ => (SECOND, stored()),
+        });
+        let running = start(keyed_outbox(20, 1), settings(), keyed_table(&sink));
+        sleep(30 * SECOND).await;
+
+        assert_eq!(sink.numbers(), Vec::from_iter(0..20));
+        assert_eq!(
+            (running.outbox.len(), running.outbox.take_dead().len()),
+            (0, 1)
+        );
+    }
+}
+
+/// An outbox like that of the manual, which knows nothing of keys.
+struct JobsTable(Mutex<BTreeMap<usize, (Instant, DueDelivery<usize>)>>);
+
+impl Outbox for JobsTable {
+    type Key = usize;
+
+    async fn claim(&self, claim: &mut Claim<usize>) -> Result<(), OutboxError> {
+        self.0.lock().unwrap().retain(|_, (due_at, due)| {
+            let is_taken = *due_at <= Instant::now() && claim.left("main", Some("acme")) > 0;
+            if is_taken {
+                claim.push(due.clone());
+            }
+            !is_taken
+        });
+        Ok(())
+    }
+
+    async fn settle(&self, ended: &[Ended<usize>]) -> Result<(), OutboxError> {
+        for Ended { delivery, end, .. } in ended {
+            let due_at = match end {
+                End::Retry(backoff, _) => Instant::now() + *backoff,
+                End::NotTried => Instant::now(),
+                _ => continue,
+            };
+            let mut rows = self.0.lock().unwrap();
+            rows.insert(delivery.key, (due_at, delivery.clone()));
+        }
+        Ok(())
+    }
+
+    async fn wait(&self) {
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_that_cannot_block_a_key_keeps_the_order_and_the_backoff_of_an_outage() {
+    let outage = SECOND / 100..20 * SECOND;
+    for ordering in ORDERINGS {
+        let during = outage.clone();
+        let sink = Scripted::self_limited(ordering, move |call| match during.contains(&call.at) {
+            true => (SECOND / 50, busy()),
+            false => (SECOND / 50, stored()),
+        });
+        let rows = keyed(60, 2)
+            .enumerate()
+            .map(|(id, hook)| (id, (Instant::now(), DueDelivery::new(id, hook, "main"))));
+        let _running = start(
+            JobsTable(Mutex::new(rows.collect())),
+            settings(),
+            keyed_table(&sink),
+        );
+        sleep(120 * SECOND).await;
+
+        let calls = sink.calls();
+        for key in [0, 1] {
+            let stored = calls.iter().filter(|it| !outage.contains(&it.at));
+            let numbers = stored.map(|it| it.number).filter(|it| it % 2 == key);
+            assert!(numbers.eq((key..60).step_by(2)), "{ordering:?}: {calls:?}");
+        }
+        let attempts = calls.iter().map(|it| it.attempt).max();
+        assert!((2..=10).contains(&attempts.unwrap()), "{attempts:?}");
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_source_whose_hook_hangs_delays_no_other_source_of_its_tenant() {
@@ -66,7 +215,8 @@ async fn large_bodies_of_one_key_are_stored_concurrently_and_sent_in_order() {
     }
     let services = services().with_claim_check(Arc::new(SlowClaimCheck));
     start_with(services, outbox, settings(), table([named("main", &sink)]));
-    sleep(SECOND + SECOND / 10).await;
+    // The first claim and the rest are two waves. Storing one body at a time would take 3.6 s.
+    sleep(2 * SECOND + SECOND / 5).await;
     assert_eq!(sink.numbers(), Vec::from_iter(0..20));
 }
 

@@ -51,6 +51,8 @@ pub struct Key {
     pub(crate) node: i64,
     /// The dispatcher keeps its order, so routing counts it until it is settled.
     pub(crate) is_ordered: bool,
+    /// It was the head of its ordering key when it was claimed.
+    pub(crate) is_head: bool,
 }
 
 impl Key {
@@ -59,6 +61,7 @@ impl Key {
             hook,
             node,
             is_ordered: false,
+            is_head: false,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::{KeyEffect, RELEASE_PORTION, key_effect};
 use dispatch_api::SinkError;
 use dispatch_api::dispatch::{End, Ended, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
@@ -40,6 +41,8 @@ pub(crate) struct Transition {
     /// What routing found out about an enqueued hook, as members of its stored request.
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for PostgreSQL"))]
     pub(crate) annotations: Option<String>,
+    /// Only a head has the effect `Release`.
+    pub(crate) key_effect: KeyEffect,
 }
 
 impl Transition {
@@ -70,6 +73,10 @@ impl Transition {
             is_replaced: ended.is_replaced || ended.is_filtered,
             entry,
             annotations: routed.and_then(|hook| request::annotations(hook, None)),
+            key_effect: match key_effect(ended) {
+                KeyEffect::Release if !delivery.key.is_head => KeyEffect::None,
+                effect => effect.clone(),
+            },
             ..Self::release(
                 delivery.key,
                 lane,
@@ -136,7 +143,14 @@ impl Transition {
         }
     }
 
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for PostgreSQL"))]
+    /// How many parked deliveries each head of a settlement may release.
+    pub(crate) fn release_portion(settlement: &[Self]) -> usize {
+        let heads = settlement
+            .iter()
+            .filter(|it| it.key_effect == KeyEffect::Release);
+        RELEASE_PORTION.div_ceil(heads.count().max(1))
+    }
+
     pub(crate) fn lane(&self) -> Lane {
         Lane::new(&self.sink, &self.tenant)
     }
@@ -175,6 +189,7 @@ impl Transition {
             is_replaced: false,
             entry: None,
             annotations: None,
+            key_effect: KeyEffect::None,
         }
     }
 

@@ -170,7 +170,7 @@ impl Checker<'_> {
                 waits.push(due..settlement.at);
                 match settlement.end {
                     End::Retry(backoff, _) => {
-                        due = settlement.at + backoff;
+                        due = (settlement.at + backoff).max(key_free_at[hook.key]);
                         holds_key |= self.scenario.kind.orders() && !backoff.is_zero();
                     }
                     _ if holds_key => {

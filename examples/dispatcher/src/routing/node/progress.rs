@@ -23,8 +23,6 @@ pub(super) struct Work {
     pub(super) markers: MarkerScan,
     /// The names of the sinks that got other options, and whose backoffs must end.
     pub(super) rebuilt: BTreeSet<Arc<str>>,
-    /// A sink may have lost its strict order.
-    pub(super) may_unblock: bool,
     pub(super) failures: dispatch_api::plugin::RateLimitedLog,
 }
 
@@ -44,6 +42,5 @@ impl Work {
         self.mover.is_scanning()
             || matches!(self.markers, MarkerScan::After(_))
             || !self.rebuilt.is_empty()
-            || self.may_unblock
     }
 }

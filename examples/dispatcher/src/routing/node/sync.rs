@@ -224,7 +224,6 @@ impl Router<'_> {
             self.set_transfers(work, open).await?;
         }
 
-        work.may_unblock |= is_first;
         self.state.view_mut().set_peers(peers);
         Ok(changes)
     }
@@ -258,10 +257,12 @@ impl Router<'_> {
         let mut view = self.state.view_mut();
         for (id, new) in changes.iter().flat_map(|changes| &changes.routes) {
             lock(&self.state.selectivity).reset(id, new);
-            work.may_unblock |=
-                view.active.table.get(id).sinks().iter().any(|old| {
-                    old.is_strict && new.member(&old.id).is_some_and(|new| !new.is_strict)
-                });
+            // At a sink that keeps no order, the next attempt of a head releases its key.
+            let old = view.active.table.get(id);
+            let strict = old.sinks().iter().filter(|old| old.is_strict);
+            let relaxed = strict.filter_map(|old| new.member(&old.id).filter(|new| !new.is_strict));
+            work.rebuilt
+                .extend(relaxed.map(|new| Arc::clone(&new.name)));
         }
 
         if let Some(staged) = staged {
@@ -277,13 +278,7 @@ impl Router<'_> {
 
         let ended = changes.iter().flat_map(|changes| &changes.endings);
         let recalls = Vec::from_iter(ended.map(|(tenant, _)| Recall::Tenant(Arc::clone(tenant))));
-        // A claim that spans a rename can apply the order of the sink that had the name.
-        let mut names = changes.iter().flat_map(|changes| &changes.names);
-        work.may_unblock |= names.any(|(id, _)| view.active.name(id).is_some())
-            || !view.standing.renamed.is_empty();
-
         view.update(changes, staged);
-        work.may_unblock |= !view.standing.renamed.is_empty();
         drop(view);
         self.state.claims().recalls.extend(recalls);
         self.state.hasten();

@@ -150,7 +150,6 @@ impl Router<'_> {
         }
 
         self.end_backoffs(work).await?;
-        self.unblock_keys(work).await?;
         self.follow_trials(work).await?;
 
         let presence = self.presence(&Staged {
@@ -211,21 +210,6 @@ impl Router<'_> {
                 work.rebuilt.remove(&name);
             }
         }
-        Ok(())
-    }
-
-    /// Releases the ordering keys of the sinks that no longer require strict order.
-    async fn unblock_keys(self, work: &mut Work) -> Result<()> {
-        if !work.may_unblock {
-            return Ok(());
-        }
-        let mut has_more = false;
-        for sink in self.db.sinks_with_blocked_keys().await? {
-            if self.state.view().active.is_lenient(&sink) {
-                has_more |= self.db.unblock_keys(&sink).await? > 0;
-            }
-        }
-        work.may_unblock = has_more;
         Ok(())
     }
 

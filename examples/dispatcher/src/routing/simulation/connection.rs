@@ -365,14 +365,6 @@ impl RouteRecords for Connection {
         })
         .await
     }
-
-    async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>> {
-        self.query(|db| Vec::from_iter(db.sinks_with_keys())).await
-    }
-
-    async fn unblock_keys(&self, sink: &SinkId) -> Result<usize> {
-        self.query(|db| db.unblock_keys(sink)).await
-    }
 }
 
 #[async_trait]

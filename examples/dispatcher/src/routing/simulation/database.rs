@@ -48,6 +48,8 @@ pub(super) struct Row {
 #[derive(Clone, Debug)]
 pub(super) struct Queued {
     pub(super) key: String,
+    /// The delivery's due time when it entered.
+    pub(super) due: Time,
     /// While it is in flight, it stays the head even if an older hook joins the lane.
     pub(super) is_head: bool,
 }
@@ -64,6 +66,15 @@ impl Row {
             entry: None,
             is_parked: false,
         }
+    }
+
+    /// Enters the queue of this key as a follower, unless it is in one.
+    pub(super) fn enter(&mut self, key: &str) -> &mut Queued {
+        self.entry.get_or_insert_with(|| Queued {
+            key: key.to_owned(),
+            due: self.due,
+            is_head: false,
+        })
     }
 
     pub(super) fn is_follower(&self) -> bool {

@@ -148,7 +148,9 @@ impl dispatch_api::Sink for Recorder {
                     Err(SinkError::permanent(REJECTED, "rejected"))
                 }
                 // A strict sink must treat this error like a transient one.
-                Some(_) if ctx.ordering_key().is_some() && !self.is_fifo && destination % 2 == 1 => {
+                Some(_)
+                    if ctx.ordering_key().is_some() && !self.is_fifo && destination % 2 == 1 =>
+                {
                     Err(SinkError::config("Missing", "missing"))
                 }
                 Some(_) => Err(SinkError::transient(Outcome::NotStored, "Down", "down")),

@@ -43,6 +43,7 @@ impl Outbox for Connection {
         let transitions =
             Vec::from_iter(ended.iter().map(|it| Transition::new(it, &*self.routing)));
         let settle = |db: &mut Database| {
+            db.apply_key_effects(&transitions);
             for ended in ended {
                 let (key, sink) = (ended.delivery.key, SinkId::of(&ended.delivery));
                 if db.is_claimed(key, &sink) {
@@ -131,8 +132,8 @@ impl Connection {
             self.due.notify_one();
             let entries = plan.key_entries(gate);
             if !entries.is_empty() {
-                let heads = self.query(|db| db.enter_keys(&entries, lease)).await?;
-                plan.retain_heads(&entries, &heads);
+                let admitted = self.query(|db| db.enter_keys(&entries, lease)).await?;
+                plan.drop_parked(&entries, &admitted);
             }
             self.state().hand_out(&mut plan, gate);
         }

@@ -3,20 +3,24 @@
 //! Each follows the file of its name in `store/postgres/queries/`, except that it ignores the size of
 //! bodies. A snapshot is the number of changes that it sees.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use dispatch_api::__private::KeyEffect;
 use dispatch_api::dispatch::{End, Ended};
 
-use super::database::{Database, Queued, RowId};
+use super::database::{Database, Queued, Row, RowId};
 use super::model::{Hook, Time};
-use crate::model::{BLOCKED, Cursor, Key, Lane, Place, SinkId};
-use crate::routing::{PAGE, Precedence};
+use crate::model::{BLOCKED, Cursor, Key, Lane, Place, SinkId, Transition};
+use crate::routing::Precedence;
 use crate::store::claim::{
-    Basis, ClaimRow, Found, KeyEntry, LaneChange, LaneRead, NewestRow, Next, Ordering, Response,
-    Search, SpanRow, Start,
+    Basis, ClaimRow, KeyEntry, LaneChange, LaneRead, NewestRow, Next, Ordering, Response, Search,
+    SpanRow, Start,
 };
+
+/// How many followers leave the queue with a head.
+const PORTION: usize = 3;
 
 /// The tables that only claims and polls use.
 #[derive(Default)]
@@ -53,15 +57,19 @@ impl Database {
     fn promote_heads(&mut self) {
         let mut queues = BTreeMap::<_, Vec<_>>::new();
         for ((_, sink), row) in &mut self.pending {
-            if let Some(Queued { key, is_head }) = &mut row.entry {
-                let queue = queues.entry((sink, row.hook.tenant, &*key)).or_default();
-                queue.push((is_head, &mut row.is_parked));
+            if let Some(Queued { key, .. }) = &row.entry {
+                let queue = queues.entry((sink, row.hook.tenant, key.clone()));
+                queue.or_default().push(row);
             }
         }
         for mut queue in queues.into_values() {
-            if !queue.iter().any(|(is_head, _)| **is_head) {
-                let (is_head, is_parked) = queue.swap_remove(0);
-                (*is_head, *is_parked) = (true, false);
+            if queue.iter().all(|row| row.is_follower()) {
+                let row = queue.swap_remove(0);
+                let entry = row.entry.as_mut().expect("it is in a queue");
+                entry.is_head = true;
+                if std::mem::take(&mut row.is_parked) {
+                    row.due = entry.due;
+                }
             }
         }
     }
@@ -305,6 +313,10 @@ impl Database {
 
     fn claim_lane(&mut self, read: &LaneRead, basis: &Basis, lease: i64) -> Vec<ClaimRow> {
         let (now, (_, places)) = (self.now(), self.start(&read.start, basis));
+        let lane = &read.start.cursor.lane;
+        let has_key_queues = self.pending.iter().any(|((_, sink), row)| {
+            (sink, row.hook.tenant) == (&lane.sink, &*lane.tenant) && row.entry.is_some()
+        });
         let mut rows = Vec::new();
         for Place { due, hook } in places {
             let id = (hook, read.start.cursor.lane.sink.clone());
@@ -316,27 +328,52 @@ impl Database {
             }
             (row.lease, row.claimed_at) = (Some(lease), now);
             let is_head = row.entry.as_ref().is_some_and(|entry| entry.is_head);
-            rows.push(ClaimRow::Found(Found {
-                delivery: self.delivery(&id, &self.pending[&id]),
-                is_head: is_head && read.ordering == Ordering::Strict,
-            }));
+            let mut delivery = self.delivery(&id, &self.pending[&id]);
+            delivery.key.is_head = is_head;
+            rows.push(ClaimRow::Found {
+                delivery,
+                has_key_queues,
+            });
         }
         rows
     }
 
-    /// Parks the claimed deliveries that are not the head of their key, and returns the others.
+    /// The deliveries in the queue of a key, oldest first.
+    fn key_queue(&self, lane: &Lane, key: &str) -> Vec<RowId> {
+        let rows = self.pending.iter().filter(|((_, sink), row)| {
+            (sink, row.hook.tenant) == (&lane.sink, &*lane.tenant)
+                && row.entry.as_ref().is_some_and(|it| it.key == key)
+        });
+        rows.map(|(id, _)| id.clone()).collect()
+    }
+
+    fn key_head(&self, lane: &Lane, key: &str) -> Option<RowId> {
+        let mut queue = self.key_queue(lane, key).into_iter();
+        queue.find(|id| !self.pending[id].is_follower())
+    }
+
+    fn row(&mut self, id: &RowId) -> &mut Row {
+        self.pending.get_mut(id).expect("it is pending")
+    }
+
+    /// Parks the claimed deliveries that are behind the head of their key, and returns the others.
     pub(super) fn enter_keys(&mut self, entries: &[KeyEntry], lease: i64) -> HashSet<RowId> {
         let id = |entry: &KeyEntry| (entry.hook, entry.lane.sink.clone());
         self.run_triggers();
-        let (mut claimed, mut joined) = (Vec::new(), Vec::new());
+        let (mut claimed, mut joined, mut free) = (Vec::new(), Vec::new(), Vec::new());
         for entry in entries {
+            let head = self.key_head(&entry.lane, &entry.key);
             let row = self.pending.get_mut(&id(entry));
-            if let Some(row) = row.filter(|row| row.lease == Some(lease)) {
-                joined.extend(row.entry.is_none().then_some(entry));
-                let (key, is_head) = (entry.key.clone(), false);
-                row.entry.get_or_insert(Queued { key, is_head });
-                claimed.push(id(entry));
+            let Some(row) = row.filter(|row| row.lease == Some(lease)) else {
+                continue;
+            };
+            if !entry.is_strict && head.is_none_or(|(head, _)| entry.hook <= head) {
+                free.push(id(entry));
+                continue;
             }
+            joined.extend(row.entry.is_none().then_some(entry));
+            row.enter(&entry.key);
+            claimed.push(id(entry));
         }
         for entry in joined {
             let mut queue = self.pending.iter_mut().filter(|((_, sink), row)| {
@@ -360,25 +397,46 @@ impl Database {
             }
             !row.is_parked
         });
-        claimed.into_iter().collect()
+        claimed.into_iter().chain(free).collect()
     }
 
-    pub(super) fn sinks_with_keys(&self) -> BTreeSet<SinkId> {
-        let entered = self.pending.iter().filter(|(_, row)| row.entry.is_some());
-        entered.map(|((_, sink), _)| sink.clone()).collect()
-    }
-
-    /// Returns how many deliveries have left the queues of their keys.
-    pub(super) fn unblock_keys(&mut self, sink: &SinkId) -> usize {
+    /// Follows `release_keys.sql` and `block_keys.sql`. Its portion is short, so that small backlogs
+    /// need several.
+    pub(super) fn apply_key_effects(&mut self, transitions: &[Transition]) {
         self.run_triggers();
-        let rows = self.pending.iter_mut();
-        let followers = rows.filter(|(id, row)| id.1 == *sink && row.is_follower());
-        let mut count = 0;
-        for (_, row) in followers.take(PAGE) {
-            (row.entry, row.is_parked) = (None, false);
-            count += 1;
+        let claimed = transitions
+            .iter()
+            .filter(|it| self.is_claimed(it.key, &it.sink));
+        let mut claimed = Vec::from_iter(claimed);
+        claimed.sort_by_key(|it| it.key_effect != KeyEffect::Release);
+
+        for transition in claimed {
+            let (id, lane) = (
+                (transition.key.hook, transition.sink.clone()),
+                transition.lane(),
+            );
+            match (&transition.key_effect, self.row(&id).entry.clone()) {
+                (KeyEffect::Release, Some(head)) if head.is_head => {
+                    self.row(&id).entry = None;
+                    let followers = self.key_queue(&lane, &head.key).into_iter();
+                    for (index, id) in followers.enumerate().take(PORTION + 1) {
+                        let row = self.row(&id);
+                        let mut entry = row.entry.take().expect("it is in a queue");
+                        (row.due, row.is_parked, entry.is_head) = (entry.due, false, true);
+                        row.entry = (index == PORTION).then_some(entry);
+                    }
+                }
+                (KeyEffect::Block(key), None) => {
+                    let head = self.key_head(&lane, key);
+                    let is_head = head.as_ref().is_none_or(|head| id < *head);
+                    if let Some(head) = head {
+                        self.row(&head).enter(key).is_head = !is_head;
+                    }
+                    self.row(&id).enter(key).is_head = is_head;
+                }
+                _ => {}
+            }
         }
-        count
     }
 
     /// Releases the deliveries and lanes of a lease that are not in flight.

@@ -11,9 +11,9 @@ use crate::model::Lane;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ordering {
     None,
-    /// First attempts are made in acceptance order.
+    /// Deliveries are claimed in acceptance order, and a failing one blocks its ordering key.
     PerKey,
-    /// In addition, a failing delivery blocks its ordering key.
+    /// In addition, only one delivery of a key is claimed at a time.
     Strict,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! | Operation | Before the statements | After them |
 //! |---|---|---|
-//! | Claim | `plan`, then `begin_read` for each round | `end_read`, `Plan::retain_heads` and `hand_out`, then `end_claim` |
+//! | Claim | `plan`, then `begin_read` for each round | `end_read`, `Plan::drop_parked` and `hand_out`, then `end_claim` |
 //! | Settlement | `begin_settlement` | `end_settlement` |
 //! | Poll | `PollState::begin_poll` | `apply_changes` or `replace_cursors` |
 //!
@@ -25,8 +25,9 @@
 //! - **Settlement**: stores the outcomes (*transitions*) of claimed deliveries, and ends their claims.
 //! - **Owner**: the only node that may claim from an ordered lane. It releases the lane when it has
 //!   nothing in flight there. An unordered lane needs no owner.
-//! - **Head**: under strict order, the only delivery of an ordering key that may be sent. The others
-//!   are *parked* with the due time `BLOCKED`. When a head ends, a trigger *promotes* the next one.
+//! - **Head**: the delivery for which the later ones of its ordering key wait. They are *parked* with
+//!   the due time `BLOCKED`. When a head ends, a trigger *promotes* the next one. Without strict
+//!   order, a key gets a head when a delivery fails, and the head's success releases many at once.
 //! - **Span**: a range of due times in which an ordered lane may have unclaimed pending deliveries.
 //! - **Basis**: the database snapshot for which the spans are complete, and a *mark*. A statement
 //!   widens the spans by the rows of `lane_changes` that this snapshot does not see.
@@ -87,7 +88,7 @@ pub(crate) use self::claims::Reconciliation;
 use self::handover::Handovers;
 use self::lease::Lease;
 pub(crate) use self::lease::{LEASE_MS, RENEW_INTERVAL};
-pub(crate) use self::plan::{Found, Plan, SETTLEMENT_INTERVAL};
+pub(crate) use self::plan::{Plan, SETTLEMENT_INTERVAL};
 pub(crate) use self::poll::LaneChange;
 use self::poll::PollState;
 use self::preclaims::Preclaims;

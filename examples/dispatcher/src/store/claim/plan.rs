@@ -31,7 +31,7 @@ pub(crate) struct Plan {
     /// The next round. The claim ends when there is none.
     pub(crate) reads: Vec<LaneRead>,
     pub(super) finished_rounds: usize,
-    /// For corrupt deliveries, and for heads that were read beyond the quota.
+    /// For corrupt deliveries, and for those that were read beyond the quota.
     pub(super) unused: Vec<Transition>,
     has_reads: bool,
 }
@@ -58,18 +58,25 @@ pub(crate) struct LaneRead {
     /// How many deliveries may still be handed out.
     #[serde(skip)]
     pub(super) quota: usize,
+    /// The deliveries that the database has assigned to this node.
     #[serde(skip)]
-    pub(crate) found: Vec<Found>,
+    pub(crate) found: Vec<Delivery>,
+    #[serde(skip)]
+    pub(super) has_key_queues: bool,
     /// Whether the lane may have more due deliveries than were found.
     #[serde(skip)]
     pub(super) has_more: bool,
 }
 
-/// A delivery that the database has assigned to this node.
-pub(crate) struct Found {
-    pub(crate) delivery: Delivery,
-    /// It was already the head of its ordering key.
-    pub(crate) is_head: bool,
+impl LaneRead {
+    /// Whether some of its deliveries may have to be parked.
+    pub(super) fn must_check_keys(&self) -> bool {
+        match self.ordering {
+            Ordering::None => false,
+            Ordering::PerKey => self.has_key_queues,
+            Ordering::Strict => true,
+        }
+    }
 }
 
 impl Plan {
@@ -188,6 +195,7 @@ impl NodeState {
                 is_restricted: false,
                 quota,
                 found: Vec::new(),
+                has_key_queues: false,
                 has_more: false,
             }
         });

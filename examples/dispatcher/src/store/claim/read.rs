@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::NodeState;
 use super::claims::Ordering;
-use super::plan::{Found, LaneRead, Plan};
+use super::plan::{LaneRead, Plan};
 use super::spans::{Basis, Next};
-use crate::model::{Cursor, Lane, Outcome, Result, Transition};
+use crate::model::{Cursor, Delivery, Lane, Outcome, Result, Transition};
 use crate::routing::Gate;
 
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
@@ -46,7 +46,11 @@ pub(crate) struct Response {
 
 #[allow(clippy::large_enum_variant, reason = "most rows are deliveries")]
 pub(crate) enum ClaimRow {
-    Found(Found),
+    Found {
+        delivery: Delivery,
+        /// Whether any key of its lane has a queue.
+        has_key_queues: bool,
+    },
     /// The delivery's hook cannot be decoded.
     Corrupt(Box<Transition>),
     /// The database withholds the lane.
@@ -153,7 +157,13 @@ impl NodeState {
         for (index, row) in rows {
             let read = &mut reads[index];
             match row {
-                ClaimRow::Found(found) => read.found.push(found),
+                ClaimRow::Found {
+                    delivery,
+                    has_key_queues,
+                } => {
+                    read.found.push(delivery);
+                    read.has_key_queues = has_key_queues;
+                }
                 ClaimRow::Corrupt(transition) => plan.unused.push(*transition),
                 ClaimRow::Fenced => {
                     read.quota = 0;
@@ -228,7 +238,7 @@ impl NodeState {
             return reads.clear();
         };
         plan.finished_rounds += 1;
-        reads.retain(|read| read.ordering == Ordering::Strict && read.quota > 0 && read.has_more);
+        reads.retain(|read| read.must_check_keys() && read.quota > 0 && read.has_more);
         let lanes = reads.len();
         for read in reads {
             read.max_rows = read.quota.max(rows / lanes);
@@ -243,8 +253,8 @@ impl NodeState {
     ) {
         let lane = &read.start.cursor.lane;
         read.found
-            .sort_unstable_by_key(|found| (found.delivery.due, found.delivery.key.hook));
-        for Found { delivery, .. } in read.found.drain(..) {
+            .sort_unstable_by_key(|found| (found.due, found.key.hook));
+        for delivery in read.found.drain(..) {
             let (hook, due) = (delivery.key.hook, delivery.due);
             if self.claims.is_in_flight(lane, hook) {
                 // A failover lost the first claim, and this one restores it.

@@ -38,6 +38,7 @@ pub(super) mod fixture;
 mod history;
 mod hook_replays;
 mod ingest;
+mod order;
 mod quarantine;
 mod queries;
 mod retention;

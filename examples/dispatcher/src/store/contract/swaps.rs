@@ -24,7 +24,7 @@ use serde_json::{Map, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{Fixture, HOUR, hook_of, new_id};
+use super::fixture::{Fixture, HOUR, hook_of, new_id, transient};
 use super::routes::Serving;
 use crate::model::{ConfigKey, Expect, Revision, Selection};
 use crate::routing::Change;
@@ -43,8 +43,14 @@ pub(super) struct Endpoint {
     arrivals: Arrivals,
     /// It rejects the hooks of any other tenant.
     owner: Option<&'static str>,
-    is_throttled: bool,
+    fault: Option<Fault>,
     keeps_order: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Throttled,
+    Down,
 }
 
 impl Endpoint {
@@ -72,13 +78,13 @@ impl Sink for Endpoint {
         if self.owner.is_some() && self.owner != hook.tenant_id() {
             return Err(SinkError::permanent("WrongTenant", "of another tenant"));
         }
-        if self.is_throttled {
-            return Err(SinkError::retry_after(
-                HOUR,
-                Outcome::NotStored,
-                "Throttled",
-                "later",
-            ));
+        if let Some(fault) = self.fault {
+            return Err(match fault {
+                Fault::Throttled => {
+                    SinkError::retry_after(HOUR, Outcome::NotStored, "Throttled", "later")
+                }
+                Fault::Down => transient(),
+            });
         }
         let mut arrivals = self.arrivals.lock().unwrap();
         arrivals
@@ -105,17 +111,17 @@ impl Sink for Endpoint {
 struct Own {
     name: &'static str,
     destination: usize,
-    is_throttled: bool,
+    fault: Option<Fault>,
 }
 
-struct Node {
+pub(super) struct Node {
     store: Store,
-    serving: Serving,
+    pub(super) serving: Serving,
     _tasks: JoinSet<()>,
 }
 
 impl Node {
-    async fn start(store: Store, table: RouteTable) -> Self {
+    pub(super) async fn start(store: Store, table: RouteTable) -> Self {
         let serving = Serving::start(&store, table).await;
         let dispatcher = Arc::new(Dispatcher::new(
             Arc::new(store.clone()),
@@ -167,7 +173,7 @@ impl World {
         let Some(own) = own else {
             return table.with_shared_tenant(SWAPPED);
         };
-        (endpoint.owner, endpoint.is_throttled) = (Some(SWAPPED), own.is_throttled);
+        (endpoint.owner, endpoint.fault) = (Some(SWAPPED), own.fault);
         let sink = endpoint.named(own.name, &own.destination.to_string());
         table.with_tenant(SWAPPED, [sink.with_options(options)])
     }
@@ -252,11 +258,16 @@ async fn simulate(fixture: Fixture, seed: u64) {
             .rng
             .choice([None, Some("a"), Some("a"), Some("b"), Some("c")])
             .unwrap();
-        let is_throttled = destination < SWAPS && world.rng.bool();
+        let faults = [None, Some(Fault::Throttled), Some(Fault::Down)];
+        let fault = world
+            .rng
+            .choice(faults)
+            .flatten()
+            .filter(|_| destination < SWAPS);
         let own = name.map(|name| Own {
             name,
             destination,
-            is_throttled,
+            fault,
         });
         story += &format!("\n{own:?} from hook {}", world.accepted);
         world.swap(own).await;
@@ -278,7 +289,7 @@ async fn simulate(fixture: Fixture, seed: u64) {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let default = crate::test_size::sized(1, 4);
+    let default = crate::test_size::sized(2, 4);
     0..std::env::var("SWAP_SEEDS").map_or(default, |count| count.parse().unwrap())
 }
 

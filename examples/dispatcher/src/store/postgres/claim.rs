@@ -11,7 +11,7 @@ use super::rows::{FromRow as _, decode_next};
 use super::{Postgres, queries};
 use crate::model::{Delivery, Key, Lane, Origin, Result, Target, corrupt, request};
 use crate::routing::{Gate, Router};
-use crate::store::claim::{Basis, ClaimRow, Found, NewestRow, Plan, Response};
+use crate::store::claim::{Basis, ClaimRow, NewestRow, Plan, Response};
 use crate::store::newest::MAX_RETRIES_READ;
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
@@ -110,7 +110,10 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
     let Some(hook) = row.try_get("hook")? else {
         return Ok(ClaimRow::Fenced);
     };
-    let key = Key::new(hook, node);
+    let key = Key {
+        is_head: row.try_get("is_head")?,
+        ..Key::new(hook, node)
+    };
 
     let mut tries = Tries::default();
     tries.attempts = row.try_get::<_, i32>("attempts")? as u32;
@@ -131,15 +134,15 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
     let origin = Origin::from_number(row.try_get::<_, i16>("origin")?.into());
 
     Ok(match decode_envelope(row, id) {
-        Ok(envelope) => ClaimRow::Found(Found {
+        Ok(envelope) => ClaimRow::Found {
             delivery: Delivery {
                 due: row.try_get("due")?,
                 tries,
                 replay,
                 ..Delivery::of(key, envelope, Target { sink, origin })
             },
-            is_head: row.try_get("is_head")?,
-        }),
+            has_key_queues: row.try_get("has_key_queues")?,
+        },
         Err(cause) => {
             let id = id.unwrap_or(EnvelopeId::from_bytes([0; 16]));
             let transition = corrupt(key, id, lane.clone(), tries, replay, cause.to_string());

@@ -25,6 +25,7 @@ mod inbox;
 mod ingest;
 mod insert;
 mod intake;
+mod keys;
 mod lease;
 mod observe;
 mod poll;
@@ -40,7 +41,6 @@ mod rows;
 mod schema;
 mod settle;
 mod stats;
-mod strict;
 mod tasks;
 #[cfg(test)]
 pub(super) mod tests;

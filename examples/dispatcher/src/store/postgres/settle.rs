@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio_postgres::{Error, Row};
 
 use super::claim::HOLD_NODE;
+use super::keys::{KeyEffects, LOCK_LANES};
 use super::query::{Commit, Encoding, Query, json};
 use super::rows::{FromRow as _, decode_next};
 use super::{Postgres, queries};
@@ -266,12 +267,21 @@ impl Postgres {
             false => Commit::Durable,
         };
 
-        let [_, moved, pending, _, _, _, next] = self
+        let keys = KeyEffects::of(transitions, self.0.encoding);
+        let portion = Transition::release_portion(transitions) as i64;
+
+        let [_, _, _, _, moved, pending, _, _, _, next] = self
             .transaction(
                 commit,
                 [
                     // Otherwise the settlement takes this lock.
-                    Query::new(HOLD_NODE, &[&owned.node]).only_if(transitions.is_empty()),
+                    Query::new(HOLD_NODE, &[&owned.node])
+                        .only_if(transitions.is_empty() || !keys.is_empty()),
+                    Query::new(LOCK_LANES, &[&json(&keys.lanes)]).only_if(!keys.is_empty()),
+                    Query::new(&queries::RELEASE_KEYS, &[&json(&keys.releasing), &portion])
+                        .only_if(!keys.releasing.is_empty()),
+                    Query::new(&queries::BLOCK_KEYS, &[&json(&keys.blocking)])
+                        .only_if(!keys.blocking.is_empty()),
                     Query::new(&queries::MOVE, &[&settlements]).only_if(has_moves),
                     Query::new(&queries::SETTLE, &[&settlements, &MAX_FAILURES])
                         .only_if(!mixed.is_empty()),

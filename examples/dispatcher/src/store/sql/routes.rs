@@ -9,12 +9,12 @@ use dispatch_api::routes::RouteId;
 
 use super::pause_time::{self, Paused};
 use super::queues::end_backoffs;
-use super::{Storage, Update, encryption};
+use super::{Storage, encryption};
 use crate::database::{Row, Statement, Value, body, count, list, values, with_rows};
 use crate::model::DeliveryState::{self, Dead, Pending};
 use crate::model::{
-    BLOCKED, Cursor, Delivery, Ending, Holdings, Key, Lane, OpenTransfer, Origin, RequeueMarker,
-    Result, Scope, SinkId, TRIAL_IDS, Transfer, request,
+    Cursor, Delivery, Ending, Holdings, Key, Lane, OpenTransfer, Origin, RequeueMarker, Result,
+    Scope, SinkId, TRIAL_IDS, Transfer, request,
 };
 use crate::routing::{Author, Commit, Epoch, History, PAGE, Route, RouteChanges, RouteRecords};
 
@@ -412,45 +412,6 @@ impl<D: Storage> RouteRecords for D {
 
     async fn end_backoffs(&self, sink: &SinkId) -> Result<usize> {
         end_backoffs(self, sink, None, PAGE).await
-    }
-
-    async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>> {
-        // One index lookup for each sink.
-        let sql = "WITH RECURSIVE sinks(sink) AS (
-                       SELECT min(sink) FROM key_queue WHERE is_head = 1
-                       UNION ALL
-                       SELECT (SELECT min(k.sink) FROM key_queue k WHERE is_head = 1 AND k.sink > s.sink)
-                       FROM sinks s WHERE s.sink IS NOT NULL)
-                   SELECT sink FROM sinks WHERE sink IS NOT NULL";
-        let rows = self.read(Statement::new(sql, Vec::new())).await?;
-        rows.iter().map(|row| row.get("sink")).collect()
-    }
-
-    async fn unblock_keys(&self, sink: &SinkId) -> Result<usize> {
-        let select = format!(
-            "SELECT q.hook FROM key_queue head JOIN key_queue q
-                 ON q.is_head = 0 AND q.sink = head.sink AND q.tenant = head.tenant AND q.key = head.key
-             WHERE head.is_head = 1 AND head.sink = $1 LIMIT {PAGE}"
-        );
-        let rows = self.read(Statement::new(select, values![sink])).await?;
-        let hooks: Vec<i64> = rows
-            .iter()
-            .map(|row| row.get("hook"))
-            .collect::<Result<_>>()?;
-
-        let selected = format!("sink = $1 AND hook IN ({})", list(hooks.iter().copied()));
-        let restore = "due = coalesce((SELECT q.due FROM key_queue q WHERE q.hook = deliveries.hook AND q.sink = $1), due)";
-        let condition = format!("due = {BLOCKED} AND {selected}");
-        let leave = format!("DELETE FROM key_queue WHERE is_head = 0 AND {selected}");
-        let update = Update {
-            skip_claimed: Some(sink.clone()),
-            then: vec![Statement::new(leave, values![sink])],
-            ..Update::new(Pending, Pending, restore, &condition, values![sink])
-        };
-        if !hooks.is_empty() {
-            self.update(update).await?;
-        }
-        Ok(hooks.len())
     }
 }
 

@@ -6,8 +6,8 @@
 //! - A *lane* is the deliveries of one sink and tenant, sorted by due time and then by hook.
 //! - A lane's *cursor* is a position (`Place`) before which it has no delivery to claim.
 //! - A *turn* is the number of deliveries that a lane may supply before the next lane is served.
-//! - Under strict order, a *key queue* lists the deliveries of one ordering key. Only its head can
-//!   be claimed; the others have the due time `BLOCKED`.
+//! - A *key queue* lists the deliveries of an ordering key that has strict order or a failure. Those
+//!   behind its head are *parked* with the due time `BLOCKED`.
 //! - The `Gate` collects the claimed deliveries, and reports how many more the dispatcher accepts.
 
 use std::sync::{Arc, LazyLock};
@@ -17,6 +17,7 @@ use dispatch_api::dispatch::{DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{Connection, ErrorCode, Row, params};
 
+use super::key_queue::Role;
 use super::writer::Writer;
 use crate::database::body;
 use crate::model::DeliveryState::Pending;
@@ -113,7 +114,7 @@ struct Round {
     claimed: usize,
     /// The earliest future due time at which a lane stopped.
     next_due: Option<i64>,
-    /// Strictly ordered lanes that stopped at a delivery which is in no key queue yet.
+    /// The lanes that stopped at a delivery which must first enter its key queue, or be parked.
     unkeyed: Vec<(Lane, Place)>,
     /// The last error of a lane. Other lanes are still served.
     error: Option<rusqlite::Error>,
@@ -132,7 +133,6 @@ impl Writer {
         };
 
         self.claim_lanes(claim, &mut round);
-        // Strict lanes stop at a delivery that is in no key queue. Fill the queues, and try again.
         if !round.unkeyed.is_empty() {
             self.transact(|writer, _| writer.assign_keys(claim, &round))?;
             self.claim_lanes(claim, &mut round);
@@ -185,6 +185,7 @@ impl Writer {
     ) -> rusqlite::Result<()> {
         let Lane { sink, tenant } = lane;
         let is_strict = claim.is_strict(sink, tenant);
+        let has_keys = is_strict || self.has_key_queues(lane)?;
         let skipped = claim.skipped_sources(sink, tenant);
         let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
 
@@ -217,22 +218,34 @@ impl Writer {
             if claimed == turn || claim.left(sink, tenant) == 0 {
                 break;
             }
-            if is_strict && !self.is_in_key_queue(row.hook, sink)? {
+            let is_head = has_keys && self.key_role(row.hook, sink)? == Some(Role::Head);
+            if is_strict && !is_head {
+                round.unkeyed.push((lane.clone(), row.place()));
+                break;
+            }
+
+            // `fresh` caches the hooks that were stored last.
+            let envelope = match self.fresh.take(row.hook) {
+                Some(envelope) => Ok(envelope),
+                None => read_hook(&self.db, row.hook)?,
+            };
+            if has_keys
+                && !is_head
+                && let Ok(hook) = &envelope
+                && self.blocked_key(claim, lane, row.hook, hook)?.is_some()
+            {
                 round.unkeyed.push((lane.clone(), row.place()));
                 break;
             }
 
             next = None;
             row.tries = self.shared.clock.to_steady(row.tries);
-            // `fresh` caches the hooks that were stored last.
-            let envelope = match self.fresh.take(row.hook) {
-                Some(envelope) => Ok(envelope),
-                None => read_hook(&self.db, row.hook)?,
-            };
             match envelope {
                 Ok(envelope) => {
                     self.lanes.claimed.insert(key, row.claimed(tenant));
-                    claim.push(row.into_delivery(envelope, sink.clone()));
+                    let mut delivery = row.into_delivery(envelope, sink.clone());
+                    delivery.key.is_head = is_head;
+                    claim.push(delivery);
                     claimed += 1;
                 }
                 Err(cause) => unreadable.push((row, cause)),
@@ -297,7 +310,23 @@ impl Writer {
         Ok(run)
     }
 
-    /// Enters the next due deliveries of the stopped lanes in their key queues.
+    /// Returns the hook's ordering key, if an older hook is its head.
+    fn blocked_key(
+        &self,
+        claim: &Gate,
+        lane: &Lane,
+        hook: i64,
+        envelope: &Envelope,
+    ) -> rusqlite::Result<Option<String>> {
+        let Some(key) = claim.ordering_key(&lane.sink, envelope) else {
+            return Ok(None);
+        };
+        let head = self.key_head(lane, &key)?;
+        Ok(head.is_some_and(|head| head < hook).then_some(key))
+    }
+
+    /// Enters the next due deliveries of the stopped lanes in their key queues. Without strict
+    /// order, it enters only those that must be parked.
     fn assign_keys(&self, claim: &Gate, round: &Round) -> rusqlite::Result<()> {
         let share = MAX_PER_CLAIM.div_ceil(round.unkeyed.len());
         for (lane, first) in &round.unkeyed {
@@ -311,21 +340,31 @@ impl Writer {
                 if row.due > round.now || bytes > MAX_KEYED_BYTES / round.unkeyed.len() {
                     break;
                 }
+                let role = self.key_role(row.hook, sink)?;
                 let is_claimed = self.lanes.claimed.contains_key(&(row.hook, sink.clone()));
-                if is_claimed || self.is_in_key_queue(row.hook, sink)? {
+                if is_claimed || role == Some(Role::Head) {
                     continue;
                 }
 
                 let envelope = read_hook(&self.db, row.hook)?.ok();
                 bytes += envelope.as_ref().map_or(0, |hook| hook.body().len());
-                // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
-                let key = envelope.and_then(|hook| claim.strict_key(sink, &hook));
-                self.join_key_queue(
-                    lane,
-                    row.place(),
-                    &key.unwrap_or_default(),
-                    row.replay.is_some(),
-                )?;
+                match (claim.is_strict(sink, tenant), role) {
+                    (true, Some(_)) => self.park(row.hook, sink)?,
+                    (true, None) => {
+                        // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
+                        let key = envelope.and_then(|hook| claim.ordering_key(sink, &hook));
+                        let key = key.unwrap_or_default();
+                        self.join_key_queue(lane, row.place(), &key, row.replay.is_some())?;
+                    }
+                    (false, _) => {
+                        if let Some(hook) = &envelope
+                            && let Some(key) = self.blocked_key(claim, lane, row.hook, hook)?
+                        {
+                            self.enter_key_queue(lane, row.place(), &key, Role::Follower)?;
+                            self.park(row.hook, sink)?;
+                        }
+                    }
+                }
             }
         }
         Ok(())

@@ -36,8 +36,11 @@ impl Sqlite {
     /// Settles claimed deliveries.
     pub(super) async fn apply(&self, changes: Vec<Transition>) -> Result<(), StoreError> {
         self.commit(move |writer, effects| {
-            let mut changes = changes.into_iter();
-            changes.try_for_each(|change| writer.settle(change, effects))
+            let portion = Transition::release_portion(&changes);
+            changes.into_iter().try_for_each(|change| {
+                writer.apply_key_effect(&change, portion, effects)?;
+                writer.settle(change, effects)
+            })
         })
         .await
     }
@@ -157,7 +160,7 @@ impl Writer {
             .transpose()?;
         match state {
             Pending => effects.wakes(sink, &change.tenant, Place { due, hook }),
-            _ => self.leave_key_queue(hook, sink, effects)?,
+            _ => self.leave_key_queue(hook, sink, 0, effects)?,
         }
         if change.is_release() {
             return Ok(());
@@ -410,7 +413,7 @@ impl Writer {
                 tally.counts.scheduled -= i64::from(row.attempts > 0);
                 let lane = Lane::new(&row.sink, &row.tenant);
                 effects.shortened.insert(lane);
-                self.leave_key_queue(row.hook, &row.sink, effects)?;
+                self.leave_key_queue(row.hook, &row.sink, 0, effects)?;
             }
 
             if let Some(change) = moves.remove(&row.hook) {

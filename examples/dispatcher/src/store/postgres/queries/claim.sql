@@ -2,6 +2,9 @@
 -- reports a fenced lane.
 lane AS MATERIALIZED (
     SELECT l.*,
+        CASE WHEN ordering = 'strict' THEN true ELSE coalesce((
+            SELECT true FROM key_queue q WHERE q.is_head = 1 AND q.sink = l.sink AND q.tenant = l.tenant ORDER BY q.key LIMIT 1), false)
+        END AS has_key_queues,
         -- The node has not applied the tenant's latest configuration.
         EXISTS(SELECT FROM config_log c WHERE c.revision > $4 AND c.tenant = nullif(l.tenant, ''))
         -- An ordered backlog is moving into or out of the lane.
@@ -22,7 +25,7 @@ lane AS MATERIALIZED (
     LEFT JOIN owner_of(l.sink, l.tenant) o ON true
     WHERE nodes.id = $3 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $3)),
 due AS MATERIALIZED (
-    SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
+    SELECT number, has_key_queues, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
         SELECT d.hook, d.sink, d.due FROM deliveries d
         WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
             AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
@@ -32,7 +35,7 @@ due AS MATERIALIZED (
     WHERE ordering = 'none' AND NOT is_fenced
     UNION ALL
     -- In an ordered lane, skipping a locked delivery would overtake it.
-    SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
+    SELECT number, has_key_queues, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
         -- The spans are disjoint and ascending, and a lateral join reads them in that order.
         SELECT d.* FROM unnest(lane.spans) span CROSS JOIN LATERAL (
             SELECT d.hook, d.sink, d.due FROM deliveries d
@@ -52,10 +55,11 @@ claimed AS (
     -- At least one body, however large.
     UPDATE deliveries d SET node = $3 FROM sized s
     WHERE coalesce(s.bytes_before, 0) < s.max_bytes AND d.hook = s.hook AND d.sink = s.sink
-    RETURNING s.number, s.is_strict, d.*),
+    RETURNING s.number, s.has_key_queues, d.*),
 logged AS (
     INSERT INTO claim_log(node, hooks) SELECT $3, array_agg(hook) FROM claimed HAVING count(*) > 0)
 SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.grace_at, c.replay, c.origin, h.id, h.source, h.tenant, h.request, h.body,
-    CASE WHEN c.is_strict THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head
+    c.has_key_queues,
+    CASE WHEN c.has_key_queues THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head
 FROM (SELECT * FROM claimed UNION ALL SELECT number, false, (NULL::deliveries).* FROM lane WHERE is_fenced) c
 LEFT JOIN hooks h ON h.seq = c.hook

@@ -1,4 +1,4 @@
--- Enters claimed deliveries in `key_queue`, and parks those that are not the head of their key.
+-- Enters claimed deliveries of strict lanes in `key_queue`, and parks those that are not heads.
 -- $1: the deliveries as JSON; $2: the node; $3: the due time of a parked delivery. Returns the
 -- heads. The caller has locked their `strict_lanes`.
 WITH claimed AS MATERIALIZED (

@@ -24,6 +24,7 @@ macro_rules! statements {
 
 statements! {
     ADD_TARGETS: include_str!("add_targets.sql");
+    BLOCK_KEYS: include_str!("block_keys.sql");
     CHANGED_LANES: include_str!("changed_lanes.sql");
     ENTER_KEYS: include_str!("enter_keys.sql");
     ERASE_ENQUEUED: include_str!("erase_enqueued.sql");
@@ -37,7 +38,9 @@ statements! {
     NEWEST: include_str!("newest.sql");
     OLDEST: include_str!("oldest.sql");
     OWN: include_str!("own.sql");
+    PARK_KEYS: include_str!("park_keys.sql");
     RECONCILE: include_str!("reconcile.sql");
+    RELEASE_KEYS: include_str!("release_keys.sql");
     RELEASE_UNORDERED: include_str!("release_unordered.sql");
     REMOVE_NODE: include_str!("remove_node.sql");
     REQUEUE: include_str!("requeue.sql");
