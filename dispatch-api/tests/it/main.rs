@@ -3,6 +3,8 @@
 
 mod batcher;
 mod batcher_properties;
+#[path = "../../../sink-testkit/tests/shared/broker.rs"]
+mod broker;
 mod built;
 mod consumer;
 mod consumer_sdk;

@@ -7,6 +7,7 @@ mod polling;
 mod queue;
 mod rescue;
 mod routed;
+mod waves;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

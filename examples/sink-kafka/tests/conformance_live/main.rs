@@ -18,9 +18,11 @@ mod clients;
 mod consuming;
 #[path = "../conformance/fixture.rs"]
 mod fixture;
+mod link;
 #[path = "../conformance/listener.rs"]
 mod listener;
 mod neighbors;
+mod outage;
 #[path = "../conformance/producing.rs"]
 mod producing;
 mod recreated;
@@ -121,6 +123,7 @@ fn main() -> ExitCode {
         trials.extend(recreated::trials(&topics));
         trials.extend(clients::trials(&topics, adapter.secure.as_ref()));
         trials.push(neighbors::trial(&topics));
+        trials.push(outage::trial(&topics));
         trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));
         if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {

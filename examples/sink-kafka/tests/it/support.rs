@@ -69,6 +69,13 @@ impl Cluster {
 
     /// Like [`Cluster::stored`], for any topic.
     pub(crate) fn stored_in(&self, topic: &str, count: usize) -> Vec<OwnedMessage> {
+        let records = self.records(topic);
+        assert_eq!(records.len(), count);
+        records
+    }
+
+    /// Returns all records in the first partition of a topic.
+    pub(crate) fn records(&self, topic: &str) -> Vec<OwnedMessage> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.mock.bootstrap_servers())
             .set("group.id", "test")
@@ -77,13 +84,12 @@ impl Cluster {
             .unwrap();
         let timeout = Duration::from_secs(10);
         let (_, end) = consumer.fetch_watermarks(topic, 0, timeout).unwrap();
-        assert_eq!(end, i64::try_from(count).unwrap());
         let mut assignment = TopicPartitionList::new();
         let added = assignment.add_partition_offset(topic, 0, Offset::Beginning);
         added.unwrap();
         consumer.assign(&assignment).unwrap();
         let next = |_| consumer.poll(timeout).expect("a message within 10 s");
-        (0..count).map(|at| next(at).unwrap().detach()).collect()
+        (0..end).map(|at| next(at).unwrap().detach()).collect()
     }
 }
 

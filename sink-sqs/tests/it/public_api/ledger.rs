@@ -63,7 +63,7 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
         }
     }
     for sequence in sequences {
-        let mut last_positions = HashMap::new();
+        let (mut last_positions, mut last_sends) = (HashMap::new(), HashMap::new());
         for entry in sequence {
             let copies = stored
                 .remove(&entry.hook.id().to_string())
@@ -97,6 +97,14 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
                 let checked =
                     check(entry.sink).or_else(|fault| entry.retried_at.map_or(Err(fault), check));
                 assert_eq!(checked, Ok(()), "{entry:?}");
+
+                // Sends keep their order at any FIFO sink, also if they were retried.
+                if entry.is_sent && entry.fate == Fate::Stored && copy.queue.ends_with(".fifo") {
+                    let group = (copy.queue.clone(), copy.message.group_id.clone());
+                    let before = last_sends.insert(group, copy.position);
+                    assert!(before < Some(copy.position), "overtaking: {entry:?}");
+                    count("checked: order of sends");
+                }
             }
             let is_ordered = match entry.fate {
                 Fate::Stored => entry.sink.spec.batches && entry.retried_at.is_none(),

@@ -20,6 +20,8 @@
 //!    of them there, and moves no other tenant. This part of a seed runs in simulated time.
 //! 10. A message for a tenant's own sink reaches the shared sink only after a deliberate move. If the
 //!     tenant is removed, the message fails. This part also runs in simulated time.
+//! 11. A `Sender` keeps each key's order through failed attempts and swaps, at every sink that
+//!     declares an order or has `ordered = true`. Outages run in simulated time.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
@@ -28,6 +30,8 @@ mod consumer;
 mod consuming;
 mod handle;
 mod ledger;
+#[cfg(target_os = "linux")]
+mod order;
 #[cfg(target_os = "linux")]
 mod removal;
 #[cfg(target_os = "linux")]
@@ -98,6 +102,8 @@ fn run(seed: u64, trace: &mut Vec<String>) {
     rescue::run_drawn(seed, trace);
     #[cfg(target_os = "linux")]
     removal::run_drawn(seed, trace);
+    #[cfg(target_os = "linux")]
+    order::run_drawn(seed, trace);
 
     let of_server = multi_thread();
     let server = of_server.block_on(SqsServer::start()).unwrap();

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use sink_testkit::sqs::SqsServer;
 use tokio::net::TcpListener;
 
-use super::link::{Link, Protocol};
 use super::nats::NatsServer;
 use crate::brokers::Brokers;
+use crate::link::{Link, Protocol};
 use crate::topics::Topics;
 
 /// The test waits for this timeout at every silent sink. Elsewhere, a timeout only causes a retry.

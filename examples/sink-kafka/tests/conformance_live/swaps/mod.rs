@@ -2,7 +2,6 @@
 //! has gone silent. It needs `TEST_SIZE=full`, `nats-server` and a single local broker.
 
 mod destinations;
-mod link;
 #[path = "../../../../sink-nats/tests/live/server.rs"]
 mod nats;
 

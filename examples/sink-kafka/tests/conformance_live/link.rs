@@ -1,41 +1,46 @@
-//! A network path to a server that can go silent.
+//! A network path to a server that can go silent, or be interrupted.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::wire::read_frame;
 
 #[derive(Clone, Copy)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     /// The broker advertises its own address, which would lead the client around the link.
     Kafka,
     Other,
 }
 
-pub(super) struct Link {
-    pub(super) address: SocketAddr,
+pub(crate) struct Link {
+    pub(crate) address: SocketAddr,
     server: SocketAddr,
     protocol: Protocol,
     is_silent: AtomicBool,
+    is_interrupted: watch::Sender<bool>,
     has_lost_data: AtomicBool,
 }
 
 impl Link {
     /// Relays connections to `server` until the runtime ends.
-    pub(super) async fn to(server: SocketAddr, protocol: Protocol) -> Arc<Self> {
+    pub(crate) async fn to(server: SocketAddr, protocol: Protocol) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let link = Arc::new(Self {
             address: listener.local_addr().unwrap(),
             server,
             protocol,
             is_silent: AtomicBool::new(false),
+            is_interrupted: watch::Sender::new(false),
             has_lost_data: AtomicBool::new(false),
         });
 
@@ -50,11 +55,18 @@ impl Link {
     }
 
     /// Discards all data from now on, but keeps accepting connections.
-    pub(super) fn silence(&self) {
+    pub(crate) fn silence(&self) {
         self.is_silent.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn has_lost_data(&self) -> bool {
+    /// Closes the open connections, and every new one, for this long.
+    pub(crate) async fn interrupt(&self, length: Duration) {
+        self.is_interrupted.send_replace(true);
+        sleep(length).await;
+        self.is_interrupted.send_replace(false);
+    }
+
+    pub(crate) fn has_lost_data(&self) -> bool {
         self.has_lost_data.load(Ordering::SeqCst)
     }
 
@@ -62,8 +74,11 @@ impl Link {
         let mut server = TcpStream::connect(self.server).await?;
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
+        let mut is_interrupted = self.is_interrupted.subscribe();
 
         tokio::select! {
+            biased;
+            _ = is_interrupted.wait_for(|it| *it) => Ok(()),
             ended = self.copy(from_client, to_server) => ended,
             ended = self.copy(from_server, to_client) => ended,
         }
