@@ -2,6 +2,7 @@
 
 mod entry;
 mod feedback;
+mod overtaking;
 mod pace;
 mod queue;
 mod reply;
@@ -153,8 +154,8 @@ impl<S: BatchSender> Batcher<S> {
     ) -> Result<Result<EntryId, QueueFull>, SinkError> {
         let (runtime, is_direct) = (current_runtime(), entry.direct_timeout.is_some());
         let arrival = Arrival {
-            tenant: entry.tenant,
-            ordering_key: entry.ordering_key,
+            tenant: Arc::clone(&entry.tenant),
+            ordering_key: entry.ordering_key.clone(),
             bytes: entry.bytes,
             is_direct,
             entry: Slot {
@@ -163,6 +164,8 @@ impl<S: BatchSender> Batcher<S> {
                     reply,
                     departure: entry.departure,
                     runtime,
+                    tenant: entry.tenant,
+                    ordering_key: entry.ordering_key,
                 },
             },
         };

@@ -16,6 +16,7 @@ use super::reply::Answer;
 use super::settings::BatchSettings;
 use crate::contract::departure::{Departure, RoundTrip, recalled};
 use crate::contract::error::{Outcome, SinkError};
+use crate::support::rate_limited_log::RateLimitedLog;
 use crate::support::runtime::{Mutex, MutexGuard, RuntimeId};
 
 pub(super) struct Shared<S: BatchSender> {
@@ -23,6 +24,7 @@ pub(super) struct Shared<S: BatchSender> {
     state: Mutex<State<S::Entry>>,
     /// Notified when every admitted entry has its result.
     pub(super) finished: Notify,
+    pub(super) overtaken: RateLimitedLog,
 }
 
 pub(super) struct State<E> {
@@ -46,6 +48,8 @@ pub(super) struct Caller {
     pub(super) reply: oneshot::Sender<Answer>,
     pub(super) departure: Option<Departure>,
     pub(super) runtime: RuntimeId,
+    pub(super) tenant: Arc<str>,
+    pub(super) ordering_key: Option<Arc<str>>,
 }
 
 /// A request in flight. The request is recorded in the shared state, so that another worker can
@@ -102,6 +106,7 @@ impl<S: BatchSender> Shared<S> {
                 is_closed: false,
             }),
             finished: Notify::new(),
+            overtaken: RateLimitedLog::new(),
         }
     }
 

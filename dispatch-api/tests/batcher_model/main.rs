@@ -33,6 +33,9 @@ mod test_size;
 /// This module and the next provide the crate paths that the batcher's source imports.
 mod support {
     pub(crate) use crate::{adaptive, runtime};
+    pub(crate) mod rate_limited_log {
+        pub(crate) use dispatch_api::plugin::RateLimitedLog;
+    }
 }
 mod contract {
     pub(crate) use crate::{capacity, codes, departure};
@@ -40,6 +43,7 @@ mod contract {
         pub(crate) use dispatch_api::plugin::DrainReport;
     }
     pub(crate) mod error {
+        pub(crate) use dispatch_api::plugin::ErrorChain;
         pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
     }
     pub(crate) mod receipt {

@@ -22,7 +22,7 @@ use crate::bench::{FIFO_QUEUE, QUEUE, config, ctx, hooks, names};
 use crate::test_size::sized;
 use crate::wait::HANG_TIMEOUT;
 
-async fn server() -> SqsServer {
+pub(crate) async fn server() -> SqsServer {
     let server = SqsServer::start().await.unwrap();
     server.create_queue(QUEUE, []).await.unwrap();
     let fifo = [("FifoQueue", "true")];
@@ -30,7 +30,11 @@ async fn server() -> SqsServer {
     server
 }
 
-fn sink(server: &SqsServer, queue: &str, change: impl FnOnce(&mut SinkOptions)) -> SqsSink {
+pub(crate) fn sink(
+    server: &SqsServer,
+    queue: &str,
+    change: impl FnOnce(&mut SinkOptions),
+) -> SqsSink {
     let mut options = config("");
     change(&mut options);
     SqsSink::for_queue_with(server.queue_url(queue), options, &HostServices::new()).unwrap()

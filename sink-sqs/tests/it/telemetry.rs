@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dispatch_api::Sink as _;
 use dispatch_api::plugin::HostServices;
+use dispatch_api::{Outgoing, Sender, Sink as _};
+use futures_util::future::join_all;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use sink_testkit::sqs::{EntryFault, Fault, Operation, SqsServer};
 
-use crate::bench::{Bench, QUEUE, attempt, config, envelope, numbered, sink_of, ten};
+use crate::bench::{Bench, FIFO_QUEUE, QUEUE, attempt, config, envelope, numbered, sink_of, ten};
 
 /// Returns the recorded metrics, keyed by `name{label=value,…}`.
 pub(crate) fn seen(snapshotter: &Snapshotter) -> BTreeMap<String, DebugValue> {
@@ -74,6 +75,48 @@ async fn a_batch_tells_its_size_wait_reason_and_what_became_of_each_message() {
     ] {
         let gauge = &seen[&format!("{gauge}{{queue=hooks}}")];
         assert_eq!(*gauge, DebugValue::Gauge(0.0.into()), "all is answered");
+    }
+}
+
+#[tokio::test]
+async fn an_entry_that_a_later_one_of_its_group_overtakes_is_counted_and_retried() {
+    // The queue, the group of each entry, the failing entries, whether they may be retried, and the count.
+    for (queue, groups, failing, is_retryable, expected) in [
+        (FIFO_QUEUE, "aaa", &[0][..], true, 1),
+        (FIFO_QUEUE, "aaa", &[0, 1], true, 2),
+        (FIFO_QUEUE, "aaa", &[1, 2], true, 0),
+        (FIFO_QUEUE, "aaa", &[0, 1, 2], true, 0),
+        (FIFO_QUEUE, "abb", &[0], true, 0),
+        (FIFO_QUEUE, "aaa", &[0], false, 0),
+        (QUEUE, "aaa", &[0], true, 0),
+    ] {
+        let recorder = DebuggingRecorder::new();
+        let snapshotter = recorder.snapshotter();
+        let _recording = metrics::set_default_local_recorder(&recorder);
+        let server = crate::sender::server().await;
+        let code = if is_retryable {
+            "InternalError"
+        } else {
+            "InvalidMessageContents"
+        };
+        let fault = move |index, _: &str| {
+            failing
+                .contains(&index)
+                .then(|| EntryFault::failed(code, !is_retryable))
+        };
+        server.fault(Operation::SendMessageBatch, Fault::entries(fault));
+
+        let sender = Sender::new(crate::sender::sink(&server, queue, |_| ()));
+        let sends = groups
+            .chars()
+            .map(|it| sender.send(Outgoing::text("x").group(it)));
+        let results = join_all(sends).await;
+
+        let row = format!("{queue} {groups} {failing:?} {is_retryable}");
+        assert_eq!(results.iter().all(Result::is_ok), is_retryable, "{row}");
+        let counted = seen(&snapshotter).remove("ankusa_batch_overtaken_total{}");
+        let counted = counted.unwrap_or(DebugValue::Counter(0));
+        assert_eq!(counted, DebugValue::Counter(expected), "{row}");
     }
 }
 
