@@ -322,7 +322,8 @@ impl DeliveryContext {
     /// applies.
     #[must_use]
     pub fn queued(&self) -> Option<Departure> {
-        Some(self.departure.as_ref()?.queued(self.deadline))
+        let departure = self.departure.as_ref().filter(|it| it.is_queueable())?;
+        Some(departure.queued(self.deadline))
     }
 
     /// Returns the attempt number, counted from 1.
