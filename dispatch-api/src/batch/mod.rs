@@ -44,6 +44,9 @@ const LOAD_REPORTED_EVERY: u64 = 16;
 ///   of them is sent only after the previous one has finished.
 /// - An entry is sent at most once. To retry it, submit it again.
 ///
+/// If a request stores an entry, but fails an earlier one of its key with a retryable error, the
+/// batcher logs a warning at most once a minute, and counts `ankusa_batch_overtaken_total`.
+///
 /// # Runtimes
 ///
 /// Callers on different Tokio runtimes share the queue, its limits and its batches. Each runtime

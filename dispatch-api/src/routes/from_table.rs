@@ -29,7 +29,7 @@ impl NamedSink {
     ///
     /// The last four are the [`DeliveryOptions`](super::DeliveryOptions), which a
     /// [`Dispatcher`](crate::dispatch::Dispatcher) applies. A [`Sender`](crate::Sender::for_routes)
-    /// applies only `concurrency`. All other keys are the plugin's
+    /// applies all but `rate_limit`. All other keys are the plugin's
     /// options, as is any of these that the plugin defines itself. With `{tenant_id}` in an option
     /// that expands it, such as an address or a role, the result is a
     /// [template](NamedSink::per_tenant).

@@ -1,4 +1,4 @@
-//! Options that the dispatcher applies to any sink, whatever its plugin.
+//! Options that a dispatcher or a sender applies to any sink, whatever its plugin.
 
 use std::num::NonZeroUsize;
 
@@ -14,6 +14,7 @@ const MAX_KEY_BYTES: usize = 256;
 /// How deliveries to a sink are ordered and limited.
 ///
 /// Limits apply per dispatcher and, for a [template](super::NamedSink::per_tenant), per tenant.
+/// A [`Sender`](crate::Sender::for_routes) applies all options but `rate_limit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeliveryOptions {

@@ -123,7 +123,10 @@ impl Outgoing {
     /// Sets the group within which an ordered queue keeps the order of its messages.
     ///
     /// A group has 1 to 128 ASCII letters, digits and punctuation marks. Without one, the sink's
-    /// default applies: all messages of a tenant form one group, and are consumed one at a time.
+    /// option [`ordering_key`](super::Sender::for_routes) selects it. By default, all messages of a
+    /// tenant form one group, and are consumed one at a time.
+    ///
+    /// A failed attempt [delays the later messages](super::Sender#order) of its group.
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.additions.group = Some(group.into());
         self

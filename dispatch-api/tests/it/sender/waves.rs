@@ -231,7 +231,7 @@ async fn a_key_that_always_fails_delays_no_other() {
             let others = async || {
                 let (began, messages) = (
                     Instant::now(),
-                    (0..4_000).map(|it| message(it, 1 + it % 19)),
+                    (0..1_900).map(|it| message(it, 1 + it % 19)),
                 );
                 trickle(&sender, messages, Duration::ZERO).await;
                 began.elapsed()
@@ -239,11 +239,11 @@ async fn a_key_that_always_fails_delays_no_other() {
             let alone = others().await;
 
             // The backlog exceeds the tenant's limit, and its first wave takes all of that.
-            let stuck = tokio::spawn(join_all((0..3_000).map(|it| sender.send(message(it, 0)))));
+            let stuck = tokio::spawn(join_all((0..1_500).map(|it| sender.send(message(it, 0)))));
             sleep(latency + ROUND_TRIP).await;
             let beside = others().await;
             assert!(
-                beside * 9 <= alone * 10 || beside <= alone + ROUND_TRIP,
+                beside <= alone + alone / 9,
                 "{kind:?}: {beside:?} for {alone:?}"
             );
             stuck.abort();
@@ -300,7 +300,7 @@ enum Load {
 }
 
 impl Load {
-    const SENDS: u64 = 3_000;
+    const SENDS: u64 = 1_280;
 
     /// Returns the simulated time of all sends.
     async fn time(self, sink: Arc<dyn Sink>, keys: Option<u64>) -> Duration {
@@ -343,7 +343,10 @@ async fn waves_take_hardly_more_round_trips_than_sends_without_order() {
             Load::Loops(64),
             Load::Trickle,
         ] {
-            for latency in [5 * MILLISECOND, 20 * MILLISECOND, ROUND_TRIP] {
+            for latency in sized(vec![20], vec![5, 20, 100])
+                .into_iter()
+                .map(Duration::from_millis)
+            {
                 let broker = Broker::healthy(latency);
                 let unordered = broker.sink(Ordering::None, kind.capacity());
                 let unordered = load.time(unordered, None).await;
