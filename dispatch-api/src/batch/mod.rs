@@ -2,6 +2,7 @@
 
 mod entry;
 mod feedback;
+mod overtaking;
 mod pace;
 mod queue;
 mod reply;
@@ -42,6 +43,9 @@ const LOAD_REPORTED_EVERY: u64 = 16;
 /// - Entries with the same ordering key are sent in order of admission. A request that contains any
 ///   of them is sent only after the previous one has finished.
 /// - An entry is sent at most once. To retry it, submit it again.
+///
+/// If a request stores an entry, but fails an earlier one of its key with a retryable error, the
+/// batcher logs a warning at most once a minute, and counts `ankusa_batch_overtaken_total`.
 ///
 /// # Runtimes
 ///
@@ -153,8 +157,8 @@ impl<S: BatchSender> Batcher<S> {
     ) -> Result<Result<EntryId, QueueFull>, SinkError> {
         let (runtime, is_direct) = (current_runtime(), entry.direct_timeout.is_some());
         let arrival = Arrival {
-            tenant: entry.tenant,
-            ordering_key: entry.ordering_key,
+            tenant: Arc::clone(&entry.tenant),
+            ordering_key: entry.ordering_key.clone(),
             bytes: entry.bytes,
             is_direct,
             entry: Slot {
@@ -163,6 +167,8 @@ impl<S: BatchSender> Batcher<S> {
                     reply,
                     departure: entry.departure,
                     runtime,
+                    tenant: entry.tenant,
+                    ordering_key: entry.ordering_key,
                 },
             },
         };
