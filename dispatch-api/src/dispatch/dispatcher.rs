@@ -35,10 +35,13 @@ use crate::support::stop::Stop;
 ///   other tenant then gets one request, and the first success closes the breaker.
 /// - Tenants that are slow or hang get a limited share of the request slots and of the claims.
 /// - Waiting for a request slot, a batch or a rate limit is not an attempt.
-/// - A sink that preserves order receives the hooks of one key in the outbox's order. Later hooks
-///   can overtake a failed one, unless the sink has [strict
-///   order](crate::routes::DeliveryOptions::ordered). Strict order survives a swap only if the new
-///   sink has the old one's name, or the outbox moves the backlog itself.
+/// - A sink that preserves order receives the hooks of one key in the outbox's order. A failed hook
+///   delays the later ones of its key until it is delivered or dead-lettered. With an [`Outbox`] of
+///   your own, it delays all hooks of its tenant at that sink. Only hooks that were in the same
+///   batch, or started together with it, can overtake it, and
+///   [strict order](crate::routes::DeliveryOptions::ordered) prevents that too.
+/// - If your own outbox enforces strict order, that order survives a swap only if the new sink has
+///   the old one's name.
 /// - Sinks can be replaced while the dispatcher runs. A delivery whose sink is no longer on its
 ///   route moves to the sinks that replaced it. After [`TenantRoutes::drain`], all deliveries wait
 ///   for new routes.
@@ -47,7 +50,7 @@ use crate::support::stop::Stop;
 ///
 /// - **A destination keeps failing some hooks.** The tenant's new hooks are still sent within about
 ///   30 seconds, or later if the failing requests hang. Older hooks and retries wait behind the
-///   failing hooks. If the sink keeps order, new hooks wait too.
+///   failing hooks. If the sink keeps order, the new hooks of their keys wait too.
 /// - **The deliveries of many tenants hang at a shared sink.** Other hooks wait for the first
 ///   requests to time out. With 100 such tenants and a `concurrency` of 8, that can take about 15
 ///   timeouts.

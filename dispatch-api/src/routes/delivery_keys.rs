@@ -22,8 +22,8 @@ pub struct DeliveryKeys {
     /// The field that splits the hooks of one tenant and source into independently ordered
     /// sequences. Default: one sequence per tenant and source.
     ordering_key: Option<RawOrderingKey>,
-    /// Strict order: a failing hook blocks its ordering key until it is delivered or dead-lettered.
-    /// Default false: later hooks can overtake a retry.
+    /// Strict order: sends one hook of an ordering key at a time, and retries configuration errors.
+    /// Default false: only FIFO queues, NATS and Kafka receive their hooks in order.
     ordered: bool,
     /// The maximum number of requests in flight, per node: 1 to 1024, or `"auto"` for a limit that
     /// follows the destination's latency. Default: the plugin's own limit, or

@@ -20,8 +20,9 @@ const MAX_KEY_BYTES: usize = 256;
 pub struct DeliveryOptions {
     /// Splits the hooks of one tenant and source into independently ordered sequences.
     pub ordering_key: Option<OrderingKey>,
-    /// Strict order: a failing hook blocks its key until it is delivered or dead-lettered.
-    /// Requires [`Outbox::supports_strict_order`](crate::dispatch::Outbox::supports_strict_order).
+    /// Strict order: one hook of a key is in flight at a time, also at a sink that keeps no order. A
+    /// dispatcher then retries configuration errors, and
+    /// requires [`Outbox::supports_strict_order`](crate::dispatch::Outbox::supports_strict_order).
     pub ordered: bool,
     /// The maximum number of requests in flight. A sink that
     /// [batches](crate::plugin::Capacity::Queue) enforces its own limit, which it takes from

@@ -18,7 +18,7 @@ const CONFIGURED = { kind: 'configured', summary: 'a sink of the configuration f
 const HOST_OPTIONS = {
   name: { type: 'string', description: 'Identifies the sink. A sink that keeps its name keeps its pending hooks.' },
   filter: { description: 'Selects the hooks that the sink receives.', examples: [{ event_type: 'order.paid' }] },
-  ordered: { type: 'boolean', description: 'Strict order: a failing hook blocks its ordering key.' },
+  ordered: { type: 'boolean', description: 'Strict order: one hook of an ordering key is sent at a time.' },
   ordering_key: { description: 'The field whose values are ordered independently.', examples: [{ json: 'order.id' }] },
   concurrency: { type: ['integer', 'string'], description: 'The limit on requests in flight, or `auto`.' },
   rate_limit: { description: 'The limit on deliveries per second.', examples: [{ rate: 50 }] },

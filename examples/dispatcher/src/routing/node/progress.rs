@@ -21,7 +21,7 @@ pub(super) struct Work {
     pub(super) holds: HashSet<Scope>,
     pub(super) mover: Mover,
     pub(super) markers: MarkerScan,
-    /// The names of the sinks that got other options, and whose backoffs must end.
+    /// The names of the sinks that got other options or lost strict order, and whose backoffs must end.
     pub(super) rebuilt: BTreeSet<Arc<str>>,
     pub(super) failures: dispatch_api::plugin::RateLimitedLog,
 }

@@ -146,7 +146,7 @@ impl Inspector {
         })
     }
 
-    /// Adds the notes of the other nodes and the strictly ordered lanes that they deliver, and returns
+    /// Adds the notes of the other nodes and the lanes with key queues that they deliver, and returns
     /// their reports. `None`: the store serves one node, or did not respond.
     async fn read_peers(
         &self,
@@ -158,12 +158,12 @@ impl Inspector {
         let reads = try_join3(
             cluster.peer_reports(),
             cluster.peer_notes(),
-            cluster.strict_lanes(),
+            cluster.keyed_lanes(),
         );
-        let (reports, others, strict) = timeout(QUERY_TIMEOUT, reads).await.ok()?.ok()?;
+        let (reports, others, keyed) = timeout(QUERY_TIMEOUT, reads).await.ok()?.ok()?;
         notes.extend(others.into_iter().map(|(node, notes)| (Some(node), notes)));
         for sink in &mut overview.sinks {
-            for (tenant, due) in strict
+            for (tenant, due) in keyed
                 .get(&sink.name)
                 .into_iter()
                 .flat_map(|lanes| &lanes.due)

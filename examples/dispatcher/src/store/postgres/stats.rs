@@ -34,8 +34,8 @@ const PEER_NOTES: &str = "
     SELECT process, report FROM nodes n JOIN reports r ON r.node = n.id
     WHERE n.id <> $1 AND n.leased_until > now_ms() AND r.tenant = $2";
 
-/// One index lookup for each strictly ordered lane.
-static STRICT_LANES: LazyLock<String> = LazyLock::new(|| {
+/// One index lookup for each lane that has had key queues.
+static KEYED_LANES: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT l.sink, l.tenant, first.due FROM strict_lanes l CROSS JOIN LATERAL (
              SELECT due FROM deliveries d
@@ -134,9 +134,9 @@ impl Postgres {
         Ok(peers)
     }
 
-    pub(super) async fn read_strict_lanes(&self) -> Result<HashMap<Arc<str>, PendingLanes>> {
+    pub(super) async fn read_keyed_lanes(&self) -> Result<HashMap<Arc<str>, PendingLanes>> {
         let mut sinks = HashMap::<_, PendingLanes>::new();
-        for row in self.query(&STRICT_LANES, &[]).await? {
+        for row in self.query(&KEYED_LANES, &[]).await? {
             let id: SinkId = row.try_get("sink")?;
             let tenant = Arc::from(row.try_get::<_, &str>("tenant")?);
             let lanes = sinks.entry(self.sinks().label(&id)).or_default();
