@@ -66,7 +66,7 @@ impl DeliveryOptions {
 }
 
 /// The field that holds a hook's ordering key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OrderingKey(Field);
 
 impl OrderingKey {

@@ -37,14 +37,18 @@ impl RouteSnapshot {
         sinks.any(|it| Arc::ptr_eq(&it.slot.sink, &sink.slot.sink))
     }
 
+    /// Whether the route of this source and tenant has a sink of that name.
+    pub(crate) fn leads_to(&self, source: &str, tenant: Option<&str>, sink: &str) -> bool {
+        let route = self.find_route(source, tenant);
+        route.is_some_and(|route| find(route.sinks, sink).is_some())
+    }
+
     /// Whether a route of the tenant has lost this sink since `earlier`, while other routes keep it.
     pub(crate) fn has_vacated(&self, earlier: &Self, sink: &str, tenant: &str) -> bool {
-        let leads_to_sink = |routes: &Self, source: &str| {
-            let route = routes.find_route(source, Some(tenant).filter(|it| !it.is_empty()));
-            route.is_some_and(|route| find(route.sinks, sink).is_some())
+        let named = Some(tenant).filter(|it| !it.is_empty());
+        let has_lost = |source: &String| {
+            earlier.leads_to(source, named, sink) && !self.leads_to(source, named, sink)
         };
-        let has_lost =
-            |source: &String| leads_to_sink(earlier, source) && !leads_to_sink(self, source);
         self.has_sink(sink) && earlier.sources_of(tenant).any(has_lost)
     }
 }

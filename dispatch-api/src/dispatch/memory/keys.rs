@@ -10,7 +10,29 @@ use crate::dispatch::outbox::{Claim, ClaimExt as _};
 
 #[derive(Debug, Default)]
 pub(super) struct KeyQueues {
-    lanes: BTreeMap<LaneId, LaneKeys>,
+    lanes: BTreeMap<Scope, LaneKeys>,
+}
+
+/// The deliveries of one source in one lane. They share a route, and no key has several sources.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    lane: LaneId,
+    source: String,
+}
+
+impl Scope {
+    fn of(due: &Due) -> Self {
+        Self {
+            lane: lane_of(due),
+            source: due.envelope.source_id().to_owned(),
+        }
+    }
+
+    fn has_left_route(&self, claim: &Claim<Position>) -> bool {
+        let (sink, tenant) = &self.lane;
+        let routes = claim.routes();
+        routes.is_some_and(|routes| !routes.leads_to(&self.source, tenant.as_deref(), sink))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -62,30 +84,33 @@ impl LaneKeys {
         self.queues.insert(key, KeyQueue { head, parked });
     }
 
-    fn head(&mut self, number: u64) -> Option<&mut Head> {
-        Some(&mut self.queues.get_mut(self.heads.get(&number)?)?.head)
+    fn headed_by(&mut self, number: u64) -> Option<&mut KeyQueue> {
+        self.queues.get_mut(self.heads.get(&number)?)
     }
 }
 
 impl KeyQueues {
     /// Returns the delivery if it may be claimed, and otherwise parks it.
-    pub(super) fn admit(
-        &mut self,
-        lane: &LaneId,
-        mut due: Due,
-        claim: &Claim<Position>,
-    ) -> Option<Due> {
+    pub(super) fn admit(&mut self, mut due: Due, claim: &Claim<Position>) -> Option<Due> {
         let is_strict = claim.is_strict(&due.sink);
-        let keys = match self.lanes.get_mut(lane) {
+        if !is_strict && self.lanes.is_empty() {
+            return Some(due);
+        }
+
+        let scope = Scope::of(&due);
+        let keys = match self.lanes.get_mut(&scope) {
             Some(keys) => keys,
-            None if is_strict => self.lanes.entry(lane.clone()).or_default(),
+            None if is_strict && !scope.has_left_route(claim) => {
+                self.lanes.entry(scope).or_default()
+            }
             None => return Some(due),
         };
 
         let number = due.key.1;
-        if let Some(head) = keys.head(number) {
+        if let Some(KeyQueue { head, parked }) = keys.headed_by(number) {
             // If it is released or moved, it must come before those that it has held back.
             (due.key, head.current) = (head.original, head.original);
+            due.has_followers = !parked.is_empty();
             return Some(due);
         }
 
@@ -105,7 +130,7 @@ impl KeyQueues {
 
     /// Makes a failed delivery the head of its key, unless the key has an older head.
     pub(super) fn block(&mut self, failed: &Due, key: &Arc<str>) -> Blocked {
-        let keys = self.lanes.entry(lane_of(failed)).or_default();
+        let keys = self.lanes.entry(Scope::of(failed)).or_default();
         let number = failed.key.1;
         if keys.heads.contains_key(&number) {
             return Blocked::Head { displaced: None };
@@ -126,9 +151,9 @@ impl KeyQueues {
 
     /// Records where a delivery waits for its retry.
     pub(super) fn postponed(&mut self, retry: &Due) {
-        let keys = self.lanes.get_mut(&lane_of(retry));
-        if let Some(head) = keys.and_then(|keys| keys.head(retry.key.1)) {
-            head.current = retry.key;
+        let keys = self.lanes.get_mut(&Scope::of(retry));
+        if let Some(queue) = keys.and_then(|keys| keys.headed_by(retry.key.1)) {
+            queue.head.current = retry.key;
         }
     }
 
@@ -138,8 +163,8 @@ impl KeyQueues {
         if self.lanes.is_empty() {
             return Vec::new();
         }
-        let lane = lane_of(ended);
-        let Some(keys) = self.lanes.get_mut(&lane) else {
+        let scope = Scope::of(ended);
+        let Some(keys) = self.lanes.get_mut(&scope) else {
             return Vec::new();
         };
         let key = keys.heads.remove(&ended.key.1);
@@ -151,17 +176,18 @@ impl KeyQueues {
         let released = Vec::from_iter(parked.take(portion + 1));
         match released.get(portion) {
             Some(next) => keys.set_head(key, Head::at(next.key), queue.parked),
-            None if keys.queues.is_empty() => _ = self.lanes.remove(&lane),
+            None if keys.queues.is_empty() => _ = self.lanes.remove(&scope),
             None => {}
         }
         released
     }
 
-    /// Removes the queues of the sinks that have left the routes.
+    /// Removes the queues whose sink has left their route.
     pub(super) fn dissolve_unrouted(&mut self, claim: &Claim<Position>) -> Vec<Dissolved> {
-        let has_left = |sink: &str| claim.routes().is_some() && !claim.is_routed(sink);
-        let lanes = self.lanes.extract_if(.., |(sink, _), _| has_left(sink));
-        let queues = lanes.flat_map(|(lane, keys)| {
+        let lanes = self
+            .lanes
+            .extract_if(.., |scope, _| scope.has_left_route(claim));
+        let queues = lanes.flat_map(|(Scope { lane, .. }, keys)| {
             keys.queues.into_values().map(move |queue| Dissolved {
                 lane: lane.clone(),
                 head: queue.head,

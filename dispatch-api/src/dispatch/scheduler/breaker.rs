@@ -101,6 +101,9 @@ pub(in crate::dispatch) struct Evidence {
     pub(in crate::dispatch) departed: Instant,
     /// If true, failures with the same departure time were one request, and count once.
     pub(in crate::dispatch) is_batch: bool,
+    /// The hook holds back others, which would have met the same error. Each of its failures counts,
+    /// or a single ordering key could not open a breaker.
+    pub(in crate::dispatch) stands_for_others: bool,
     /// The error is a `Config` error. Unless a breaker is open, the hook is dead-lettered, at once
     /// or after a grace period.
     pub(in crate::dispatch) is_config: bool,
@@ -212,17 +215,19 @@ impl Breaker {
             hook,
             departed,
             is_batch,
+            stands_for_others,
             failing_since,
             ..
         } = *evidence;
 
         let is_same_request = |known: &Evidence| is_batch && known.departed == departed;
+        let is_same_hook = |known: &Evidence| known.hook == hook && !stands_for_others;
         let mut known = self.failures.iter();
         match self.open {
             Some(open) => open.until <= departed && !known.any(is_same_request),
             None => {
                 !self.has_succeeded_since(failing_since.unwrap_or(departed))
-                    && !known.any(|known| known.hook == hook || is_same_request(known))
+                    && !known.any(|known| is_same_hook(known) || is_same_request(known))
             }
         }
     }

@@ -101,6 +101,57 @@ async fn a_permanent_or_configuration_error_dead_letters_its_hook_and_the_key_co
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_missing_destination_dead_letters_a_lone_hook_but_not_the_backlog_of_a_key() {
+    let missing = SinkError::config("UnknownTopic", "").with_grace_period();
+    for ordering in ORDERINGS {
+        for (hooks, dead) in [(1, 1), (100, 0)] {
+            let missing = missing.clone();
+            let sink =
+                Scripted::self_limited(ordering, move |call| match call.at < 3_600 * SECOND {
+                    true => (SECOND / 50, Err(missing.clone())),
+                    false => (SECOND / 50, stored()),
+                });
+            let running = start(MemoryOutbox::new(), settings(), keyed_table(&sink));
+            for hook in keyed(hooks, 1) {
+                running.outbox.push(&hook, ["main"]);
+                sleep(SECOND).await;
+            }
+            sleep((3_600 + 65 - hooks as u32) * SECOND).await;
+
+            let left = (running.outbox.len(), running.outbox.take_dead().len());
+            assert_eq!(left, (0, dead), "{ordering:?}, {hooks} hooks");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_backlog_follows_its_tenant_from_a_shared_sink_at_once_and_in_order() {
+    for is_strict in [false, true] {
+        let mut options = DeliveryOptions::default();
+        options.ordered = is_strict;
+        let shared = Scripted::self_limited(Ordering::PerKey, |_| (SECOND / 50, busy()));
+        let own = Scripted::self_limited(Ordering::PerKey, |_| (SECOND / 50, stored()));
+        let routes = table([named("main", &shared).with_options(options.clone())]);
+        let running = start(keyed_outbox(100, 1), settings(), routes);
+        sleep(3_600 * SECOND).await;
+
+        let successor = named("own", &own).with_options(options);
+        let deadline = Instant::now() + SECOND;
+        running
+            .routes
+            .swap_tenant("acme", Some(vec![successor]), deadline)
+            .await;
+        running.outbox.push(&hook(100, "acme"), ["own"]);
+        sleep(5 * SECOND).await;
+        assert_eq!(
+            own.numbers(),
+            Vec::from_iter(0..=100),
+            "strict: {is_strict}"
+        );
+    }
+}
+
 /// An outbox like that of the manual, which knows nothing of keys.
 struct JobsTable(Mutex<BTreeMap<usize, (Instant, DueDelivery<usize>)>>);
 
@@ -164,6 +215,25 @@ async fn an_outbox_that_cannot_block_a_key_keeps_the_order_and_the_backoff_of_an
         let attempts = calls.iter().map(|it| it.attempt).max();
         assert!((2..=10).contains(&attempts.unwrap()), "{attempts:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_can_end_the_backoff_that_holds_a_tenant() {
+    let sink = Scripted::self_limited(Ordering::PerKey, |call| match call.at < 3_600 * SECOND {
+        true => (SECOND / 50, busy()),
+        false => (SECOND / 50, stored()),
+    });
+    let row = (Instant::now(), DueDelivery::new(0, hook(0, "acme"), "main"));
+    let outbox = JobsTable(Mutex::new([(0, row)].into()));
+    let running = start(outbox, settings(), keyed_table(&sink));
+    sleep(3_600 * SECOND).await;
+
+    let before = sink.calls().len();
+    running
+        .dispatcher
+        .retry_at("main", "acme", Some(Instant::now()));
+    sleep(2 * SECOND).await;
+    assert_eq!(sink.calls().len(), before + 1);
 }
 
 #[tokio::test(start_paused = true)]

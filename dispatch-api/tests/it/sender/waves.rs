@@ -242,10 +242,12 @@ async fn a_key_that_always_fails_delays_no_other() {
             let stuck = tokio::spawn(join_all((0..1_500).map(|it| sender.send(message(it, 0)))));
             sleep(latency + ROUND_TRIP).await;
             let beside = others().await;
-            assert!(
-                beside <= alone + alone / 9,
-                "{kind:?}: {beside:?} for {alone:?}"
-            );
+            let limit = match (kind, latency) {
+                // The hanging request occupies one of the sink's eight slots.
+                (Kind::Awaited, REQUEST_TIMEOUT) => alone * 8 / 7,
+                _ => alone * 10 / 9,
+            };
+            assert!(beside <= limit, "{kind:?}: {beside:?} for {alone:?}");
             stuck.abort();
         }
     }
@@ -430,6 +432,39 @@ async fn a_sink_gets_the_key_of_its_option_unless_the_message_has_a_group() {
     }
     let keys = Vec::from_iter(broker.stored().into_iter().filter_map(|it| it.key));
     assert_eq!(keys, ["acme/github/7", "own", "acme/github"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swap_of_only_the_ordering_key_applies_under_traffic_and_keeps_the_order() {
+    let broker = Broker::healthy(ROUND_TRIP);
+    let sink = named("main", Kind::Kafka.sink(&broker));
+    let routes = Arc::new(TenantRoutes::new(table([sink.clone()])));
+    let sender = Sender::for_routes(Arc::clone(&routes), "github");
+
+    let messages = (0..100).map(|number| of_customer(number, 7));
+    tokio::join!(trickle(&sender, messages, ROUND_TRIP / 10), async {
+        sleep(3 * ROUND_TRIP).await;
+        let keyed = sink.with_options(options(Some(OrderingKey::json("customer")), false));
+        routes.swap(table([keyed]), Instant::now() + SECOND).await;
+    });
+    assert_eq!(numbers(&broker), Vec::from_iter(0..100));
+    assert_eq!(broker.stored()[99].key.as_deref(), Some("acme/github/7"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn strict_order_by_customer_does_not_serialize_the_tenant_at_another_sink() {
+    let [http, kafka] = [ROUND_TRIP; 2].map(Broker::healthy);
+    let strict = options(Some(OrderingKey::json("customer")), true);
+    let sender = routed([
+        named("http", Kind::Http.sink(&http)).with_options(strict),
+        named("kafka", Kind::Kafka.sink(&kafka)),
+    ]);
+
+    let began = Instant::now();
+    let messages = (0..80).map(|number| of_customer(number, number % 8));
+    trickle(&sender, messages, Duration::ZERO).await;
+    assert_eq!(numbers(&kafka), Vec::from_iter(0..80));
+    assert_eq!(began.elapsed(), 10 * ROUND_TRIP);
 }
 
 #[tokio::test(start_paused = true)]

@@ -53,6 +53,8 @@ pub struct Key {
     pub(crate) is_ordered: bool,
     /// It was the head of its ordering key when it was claimed.
     pub(crate) is_head: bool,
+    /// It was a head that had failed, and others were parked behind it.
+    pub(crate) has_followers: bool,
 }
 
 impl Key {
@@ -62,6 +64,7 @@ impl Key {
             node,
             is_ordered: false,
             is_head: false,
+            has_followers: false,
         }
     }
 }

@@ -367,7 +367,8 @@ impl Database {
             let Some(row) = row.filter(|row| row.lease == Some(lease)) else {
                 continue;
             };
-            if !entry.is_strict && head.is_none_or(|(head, _)| entry.hook <= head) {
+            let is_head = row.entry.as_ref().is_some_and(|it| it.is_head);
+            if !entry.is_strict && (is_head || head.is_none_or(|(head, _)| entry.hook <= head)) {
                 free.push(id(entry));
                 continue;
             }

@@ -23,6 +23,8 @@ on_both_stores!(
     a_key_keeps_its_order_through_repeated_failures,
     a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head,
     a_sink_without_order_releases_the_keys_that_strict_order_had_blocked,
+    a_backlog_that_was_blocked_under_another_ordering_key_is_delivered,
+    a_failed_head_that_holds_back_others_opens_the_breaker,
 );
 
 /// The key whose hooks fail while the destination is down.
@@ -76,8 +78,12 @@ impl Destination {
     }
 
     fn table(self: &Arc<Self>, ordering: Ordering, is_strict: bool) -> RouteTable {
+        self.table_by("key", ordering, is_strict)
+    }
+
+    fn table_by(self: &Arc<Self>, field: &str, ordering: Ordering, is_strict: bool) -> RouteTable {
         let mut options = DeliveryOptions::default();
-        options.ordering_key = Some(OrderingKey::json("key"));
+        options.ordering_key = Some(OrderingKey::json(field));
         options.ordered = is_strict;
         let sink = named(
             Arc::new(Client(Arc::clone(self), ordering)),
@@ -199,4 +205,37 @@ async fn a_sink_without_order_releases_the_keys_that_strict_order_had_blocked(st
     node.serving.reload(relaxed).await;
     store.expect_counts(3, 3, 0).await;
     assert!(store.rows("SELECT 1 FROM key_queue").await.is_empty());
+}
+
+async fn a_backlog_that_was_blocked_under_another_ordering_key_is_delivered(store: Fixture) {
+    // Under its new key, a hook fails just before the next head of the old key.
+    let count = RELEASE_PORTION as u64 + 100;
+    let destination = Arc::new(Destination {
+        is_down: true.into(),
+        flaky_every: Some(RELEASE_PORTION as u64 - 20),
+        ..Destination::default()
+    });
+    let whole_source = destination.table_by("absent", Ordering::PerKey, false);
+    let node = Node::start(store.store.clone(), whole_source).await;
+    add(&store, FAILING, 0..count).await;
+    until("the backlog is parked", async || {
+        store.rows("SELECT 1 FROM key_queue").await.len() == count as usize
+    })
+    .await;
+
+    node.serving
+        .reload(destination.table(Ordering::PerKey, false))
+        .await;
+    destination.is_down.store(false, SeqCst);
+    store.set_paused("main", false).await.unwrap();
+    expect_no_queues(&store).await;
+    assert_eq!(destination.numbers(FAILING).len(), count as usize);
+}
+
+async fn a_failed_head_that_holds_back_others_opens_the_breaker(store: Fixture) {
+    let destination = Destination::down();
+    let node = destination.serve(&store).await;
+    add(&store, FAILING, 0..2).await;
+    let is_open = async || !node.dispatcher.open_breakers().is_empty();
+    until("the breaker is open", is_open).await;
 }

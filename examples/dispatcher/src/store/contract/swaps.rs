@@ -117,6 +117,7 @@ struct Own {
 pub(super) struct Node {
     store: Store,
     pub(super) serving: Serving,
+    pub(super) dispatcher: Arc<Dispatcher<Store>>,
     _tasks: JoinSet<()>,
 }
 
@@ -137,10 +138,12 @@ impl Node {
                 cluster.share_reports(&reporting).await;
             }
         });
-        tasks.spawn(async move { _ = dispatcher.run(Stop::new()).await });
+        let running = Arc::clone(&dispatcher);
+        tasks.spawn(async move { _ = running.run(Stop::new()).await });
         Self {
             store,
             serving,
+            dispatcher,
             _tasks: tasks,
         }
     }

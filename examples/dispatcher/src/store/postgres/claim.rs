@@ -112,6 +112,7 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
     };
     let key = Key {
         is_head: row.try_get("is_head")?,
+        has_followers: row.try_get("has_followers")?,
         ..Key::new(hook, node)
     };
 

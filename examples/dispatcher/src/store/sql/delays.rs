@@ -158,7 +158,7 @@ fn with_details(tables: &str) -> String {
              (SELECT count(*) FROM (
                  SELECT 1 FROM deliveries d WHERE d.state = {Pending} AND d.sink = r.sink AND d.tenant = r.tenant
                  ORDER BY d.due DESC LIMIT 2) p) AS pending,
-             (SELECT CAST(is_head AS bigint) FROM key_queue k WHERE k.hook = r.hook AND k.sink = r.sink) AS is_head
+             (SELECT count(*) FROM key_queue k WHERE k.hook = r.hook AND k.sink = r.sink) AS key_queues
          FROM r LEFT JOIN failures f ON f.hook = r.hook AND f.sink = r.sink
              AND f.at = (SELECT max(at) FROM failures l WHERE l.hook = r.hook AND l.sink = r.sink)
          WHERE r.first_at > 0"
@@ -170,7 +170,8 @@ fn add_retry(db: &impl Storage, retries: &mut Retries, row: &Row) -> Result<Lane
     let lane = Lane::new(&row.get("sink")?, &row.get("tenant")?);
     let retry = Retry {
         since: row.get("first_at")?,
-        is_blocking: row.get::<Option<i64>>("is_head")? == Some(1),
+        // A follower with attempts has failed together with its head.
+        is_blocking: row.get::<i64>("key_queues")? > 0,
         error: decode_error(row)?,
     };
 

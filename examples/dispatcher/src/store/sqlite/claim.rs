@@ -238,13 +238,16 @@ impl Writer {
                 break;
             }
 
+            let has_followers =
+                is_head && row.tries.attempts > 0 && self.has_followers(row.hook, sink)?;
+
             next = None;
             row.tries = self.shared.clock.to_steady(row.tries);
             match envelope {
                 Ok(envelope) => {
                     self.lanes.claimed.insert(key, row.claimed(tenant));
                     let mut delivery = row.into_delivery(envelope, sink.clone());
-                    delivery.key.is_head = is_head;
+                    (delivery.key.is_head, delivery.key.has_followers) = (is_head, has_followers);
                     claim.push(delivery);
                     claimed += 1;
                 }

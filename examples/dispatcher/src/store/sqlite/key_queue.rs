@@ -35,6 +35,12 @@ impl Writer {
         self.db.prepare_cached(sql)?.exists(params![sink, tenant])
     }
 
+    pub(super) fn has_followers(&self, head: i64, sink: &SinkId) -> rusqlite::Result<bool> {
+        let sql = "SELECT 1 FROM key_queue head JOIN key_queue q USING (sink, tenant, key)
+                   WHERE head.hook = ?1 AND head.sink = ?2 AND q.is_head = 0";
+        self.db.prepare_cached(sql)?.exists(params![head, sink])
+    }
+
     /// The hook of a key's head.
     pub(super) fn key_head(&self, lane: &Lane, key: &str) -> rusqlite::Result<Option<i64>> {
         let mut select = self.db.prepare_cached(

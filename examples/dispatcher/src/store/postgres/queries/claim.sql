@@ -60,6 +60,11 @@ logged AS (
     INSERT INTO claim_log(node, hooks) SELECT $3, array_agg(hook) FROM claimed HAVING count(*) > 0)
 SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.grace_at, c.replay, c.origin, h.id, h.source, h.tenant, h.request, h.body,
     c.has_key_queues,
-    CASE WHEN c.has_key_queues THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head
+    CASE WHEN c.has_key_queues THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head,
+    CASE WHEN c.has_key_queues AND c.attempts > 0 THEN coalesce((
+        SELECT true FROM key_queue head CROSS JOIN LATERAL (
+            SELECT FROM key_queue q WHERE (q.key, q.sink, q.tenant, q.is_head) = (head.key, head.sink, head.tenant, 0)
+            ORDER BY q.hook LIMIT 1) follower
+        WHERE head.hook = c.hook AND head.sink = c.sink AND head.is_head + 0 = 1), false) ELSE false END AS has_followers
 FROM (SELECT * FROM claimed UNION ALL SELECT number, false, (NULL::deliveries).* FROM lane WHERE is_fenced) c
 LEFT JOIN hooks h ON h.seq = c.hook
