@@ -131,8 +131,8 @@ async fn expect_blocked(store: &Fixture, waiting: usize) {
     .await;
 }
 
-async fn expect_no_queues(store: &Fixture) {
-    store.expect_counts(0, 0, store.counts().dead).await;
+async fn expect_no_queues(store: &Fixture, dead: i64) {
+    store.expect_counts(0, 0, dead).await;
     assert!(store.rows("SELECT 1 FROM key_queue").await.is_empty());
 }
 
@@ -153,7 +153,7 @@ async fn a_blocked_key_survives_a_restart_and_is_released_in_order(mut store: Fi
     store.set_paused("main", false).await.unwrap();
     add(&store, FAILING, count..count + 50).await;
     destination.expect(FAILING, 0..count + 50).await;
-    expect_no_queues(&store).await;
+    expect_no_queues(&store, 0).await;
 }
 
 async fn a_key_keeps_its_order_through_repeated_failures(store: Fixture) {
@@ -171,7 +171,7 @@ async fn a_key_keeps_its_order_through_repeated_failures(store: Fixture) {
     for key in [0, 1, 2] {
         destination.expect(key, 0..100).await;
     }
-    expect_no_queues(&store).await;
+    expect_no_queues(&store, 0).await;
 }
 
 async fn a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head(store: Fixture) {
@@ -192,7 +192,7 @@ async fn a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head(st
 
     add(&store, FAILING, 20..30).await;
     destination.expect(FAILING, 1..30).await;
-    expect_no_queues(&store).await;
+    expect_no_queues(&store, 1).await;
 }
 
 async fn a_sink_without_order_releases_the_keys_that_strict_order_had_blocked(store: Fixture) {
@@ -228,7 +228,7 @@ async fn a_backlog_that_was_blocked_under_another_ordering_key_is_delivered(stor
         .await;
     destination.is_down.store(false, SeqCst);
     store.set_paused("main", false).await.unwrap();
-    expect_no_queues(&store).await;
+    expect_no_queues(&store, 0).await;
     assert_eq!(destination.numbers(FAILING).len(), count as usize);
 }
 
