@@ -100,7 +100,10 @@ async fn a_new_sink_waits_only_for_its_key_at_its_destination() {
                 } else {
                     tokio::spawn(async move { routes.deliver_batched(&hook).await.unwrap() });
                 }
-                sleep(SECOND / 100).await;
+                // Hooks 2 and 3 form one wave.
+                if number != 2 {
+                    sleep(SECOND / 100).await;
+                }
                 if number == 1 {
                     sleep(SECOND).await;
                     // The old sink stays routed for the other tenants.

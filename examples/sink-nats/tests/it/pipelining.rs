@@ -63,8 +63,9 @@ async fn relay(listener: TcpListener, server: String) {
 }
 
 #[tokio::test]
-async fn the_dispatcher_sends_many_messages_before_the_first_ack() {
-    let hooks = hooks(32);
+async fn the_dispatcher_sends_a_whole_wave_before_the_first_ack() {
+    // An idle tenant's first wave is its first claim.
+    let hooks = hooks(8);
     let server = FakeServer::start(None).await;
     server.withhold_acks_until(hooks.len());
     let options = json!({"servers": [server.address()], "timeout_ms": 60_000});

@@ -19,7 +19,11 @@ const LONG_STALL: Time = 600_000;
 
 impl Scenario {
     pub(super) fn draw(seed: u64) -> Self {
-        let mut scenario = Self::draw_without_followers(seed);
+        let ordered: &[Order] = match seed % 3 {
+            0 => &[Order::PerKey],
+            _ => &[Order::Strict],
+        };
+        let mut scenario = Self::draw_without_followers(seed, ordered);
         if seed % 2 == 1 {
             scenario.add_followers();
         }
@@ -55,12 +59,12 @@ impl Scenario {
         self.steps.sort_by_key(|step| step.at);
     }
 
-    /// The recorded seeds depend on the order of these draws.
-    pub(super) fn draw_without_followers(seed: u64) -> Self {
+    /// The recorded seeds depend on the order of these draws. `ordered` applies if all sinks keep order.
+    pub(super) fn draw_without_followers(seed: u64, ordered: &'static [Order]) -> Self {
         let mut rng = Rng::with_seed(seed);
         let orders: &[Order] = match rng.u8(..6) {
             0 | 1 => &[Order::None],
-            2..=4 => &[Order::Strict],
+            2..=4 => ordered,
             _ => &[Order::None, Order::PerKey, Order::Strict],
         };
         let scenario = Self {

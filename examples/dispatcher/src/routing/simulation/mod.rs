@@ -43,6 +43,7 @@ use tokio::time::Instant;
 
 use self::checker::Violation;
 use self::history::{Counts, History};
+use self::model::Order;
 use self::scenario::Scenario;
 use super::node::lock;
 use crate::test_size::sized;
@@ -182,7 +183,7 @@ fn seeds_that_once_found_a_fault_pass() {
     for seed in seeds {
         let scenario = Scenario {
             page_len: None,
-            ..Scenario::draw_without_followers(seed)
+            ..Scenario::draw_without_followers(seed, &[Order::Strict])
         };
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;
         assert!(violations.is_empty(), "seed {seed}: {}", violations[0]);
