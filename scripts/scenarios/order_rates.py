@@ -118,7 +118,9 @@ async def measure(args: Namespace, binary: Path, case: Case) -> Measurement:
         await node.shut_down()
 
         keys = (f"key-{index % case.keys}" for index in range(case.hooks))
-        hooks = [Hook("acme", key=it, body=f'{{"key": "{it}"}}'.encode()) for it in keys]
+        hooks = [
+            Hook("acme", key=it, body=f'{{"key": "{it}"}}'.encode()) for it in keys
+        ]
         for hook in hooks:
             bed.ledger.record_send(hook)
         failing = [Hook("acme", body=FAILING_BODY) for _ in range(case.failing_hooks)]
