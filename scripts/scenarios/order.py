@@ -50,7 +50,7 @@ class Trial:
         self.link.interrupt()
         await self.node.wait_for("/v1/blocked-keys", lambda keys: keys["entries"])
         await self.node.wait_for(
-            "/v1/status", lambda status: status["sinks"][0]["blocked_keys"]
+            "/v1/sinks", lambda status: status["sinks"][0]["blocked_keys"]
         )
 
 

@@ -1,5 +1,7 @@
 -- Version 15: a duplicate does not requeue a discarded delivery, and an enqueued hook gets the event id
--- that it would have as a request.
+-- that it would have as a request. Every node has version 14 or later.
+
+SELECT exclude_vacuum('key_queue', 'breakers', 'nodes');
 
 CREATE OR REPLACE FUNCTION annotate_hook(hook bigint, members text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -95,3 +97,20 @@ BEGIN
         RETURNING sink, tenant, due, hook)
     SELECT sink, tenant, min(due), min(hook) FROM added GROUP BY sink, tenant;
 END $$;
+
+---- Ordering keys
+
+-- `key_queue` is usually empty until a key fails. A plan that is made then would also use `key_order`
+-- to find an entry by its hook, and would later read the whole index each time. The predicate is
+-- always true, but only a query that has a key implies it.
+DROP INDEX key_order;
+CREATE INDEX key_order ON key_queue(key, sink, tenant, is_head DESC, hook) WHERE key IS NOT NULL;
+
+---- The minimum version
+
+DROP TABLE breakers;
+
+-- No node registers or renews its lease until the commit, before which the installer checks the live ones.
+LOCK TABLE nodes IN SHARE MODE;
+DELETE FROM features WHERE min_version < 14;
+INSERT INTO features VALUES ('schema version 15', 14);

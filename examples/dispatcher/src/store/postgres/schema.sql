@@ -29,13 +29,6 @@ CREATE TABLE backlog_scan (
     PRIMARY KEY (is_only_row)
 );
 
-CREATE TABLE breakers (
-    sink text COLLATE "C" NOT NULL,
-    tenant text COLLATE "C" NOT NULL,
-    until bigint NOT NULL,
-    PRIMARY KEY (sink, tenant)
-);
-
 CREATE TABLE claim_log (
     node bigint NOT NULL,
     id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
@@ -246,7 +239,7 @@ CREATE TABLE key_queue (
 ) WITH (autovacuum_vacuum_scale_factor=0.02);
 CREATE INDEX key_followers ON key_queue (key, sink, tenant, is_newer, hook) WHERE is_head = 0;
 CREATE INDEX key_heads ON key_queue (sink, tenant, key) WHERE is_head = 1;
-CREATE INDEX key_order ON key_queue (key, sink, tenant, is_head DESC, hook);
+CREATE INDEX key_order ON key_queue (key, sink, tenant, is_head DESC, hook) WHERE key IS NOT NULL;
 
 CREATE UNLOGGED TABLE lane_changes (
     sink text COLLATE "C" NOT NULL,

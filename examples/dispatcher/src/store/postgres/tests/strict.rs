@@ -82,3 +82,28 @@ async fn the_oldest_waiting_hook_becomes_the_head_even_if_it_returned_later() {
         settle(&node, &head, delivered()).await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_plan_that_was_made_for_empty_key_queues_reads_few_entries_of_long_ones() {
+    let db = Database::create().await;
+    db.run("VACUUM ANALYZE key_queue").await;
+    let session = db
+        .begin(
+            "SET enable_seqscan = off; SET plan_cache_mode = force_generic_plan;
+             PREPARE by_hook AS SELECT is_head FROM key_queue WHERE hook = $1 AND sink = $2;
+             PREPARE by_key AS SELECT hook FROM key_queue WHERE (sink, tenant, key) = ($1, $2, $3)
+                 ORDER BY is_head DESC, hook LIMIT 1;
+             EXECUTE by_hook(0, ''); EXECUTE by_key('', '', '');
+             INSERT INTO key_queue SELECT n, 'main', 'acme', 'key', 0, 0 FROM generate_series(1, 20000) n",
+        )
+        .await;
+
+    let blocks = "SELECT sum(pg_stat_get_xact_blocks_fetched(indexrelid))::bigint FROM pg_index
+                  WHERE indrelid = 'key_queue'::regclass";
+    let before: i64 = session.get(blocks).await;
+    let lookups = "EXECUTE by_hook(10000, 'main'); EXECUTE by_key('main', 'acme', 'other')";
+    session.run(lookups).await;
+    let read = session.get::<i64>(blocks).await - before;
+    assert!(read < 20, "{read} blocks");
+}
