@@ -39,6 +39,8 @@ pub struct DispatchSettings {
     ///
     /// With `false`, only the retry policy schedules attempts, which suits a run whose caller waits
     /// for it to finish. A configuration error then dead-letters its hook even under strict order.
+    /// Without strict order, once a hook that blocks its ordering key has run out of retries, the
+    /// later hooks of that key get one attempt each until one succeeds.
     pub breaker: bool,
     /// How long a hook waits for a missing route, counted from the time at which the hook was
     /// received. Waiting helps if dispatchers share an outbox, because another dispatcher may

@@ -57,12 +57,14 @@ fn summary(hook: &HookRecord) -> Vec<String> {
 pub(super) fn deliveries(hook: &HookRecord) -> Vec<String> {
     let selected = hook.deliveries.iter().map(|delivery| {
         let last_failure = delivery.failures.iter().flatten().next_back();
+        let blocked =
+            (delivery.blocked_by).map(|head| format!("waits for the earlier hook {head}"));
         [
             delivery.sink.clone(),
             variant(&delivery.state),
             delivery.attempts.to_string(),
             optional(delivery.code.as_ref()),
-            optional(last_failure.map(|failure| &failure.reason)),
+            blocked.unwrap_or_else(|| optional(last_failure.map(|failure| &failure.reason))),
         ]
     });
     let skipped = hook
