@@ -26,8 +26,8 @@ use crate::support::stop::Stop;
 ///   due again. A `Permanent` error dead-letters it immediately. So does a `Config` error, unless
 ///   it has a grace period or the circuit breaker is open.
 /// - Five consecutive failures of distinct hooks open the circuit breaker of their tenant at that
-///   sink. So do five failures of a hook that blocks its ordering key, if no other hook of the
-///   tenant succeeds meanwhile. Deliveries then stay in the outbox. Probes follow after 1 second, and up to 1 minute
+///   sink. So do five `Config` errors of a hook that holds back others of its ordering
+///   key. Deliveries then stay in the outbox. Probes follow after 1 second, and up to 1 minute
 ///   apart in a long outage.
 /// - A throttle pauses its tenant at that sink for the requested time. If a few hooks keep being
 ///   throttled while the tenant's new hooks succeed, only their first attempts pause the others.

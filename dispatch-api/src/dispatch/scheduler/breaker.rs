@@ -101,8 +101,8 @@ pub(in crate::dispatch) struct Evidence {
     pub(in crate::dispatch) departed: Instant,
     /// If true, failures with the same departure time were one request, and count once.
     pub(in crate::dispatch) is_batch: bool,
-    /// The hook holds back others, which cannot fail themselves. Each of its failures counts, or a
-    /// single ordering key could not open a breaker.
+    /// The hook holds back others, which would meet the same `Config` error. Each of its failures
+    /// counts, or they would be dead-lettered in turn. Any other error may concern only this hook.
     pub(in crate::dispatch) stands_for_others: bool,
     /// The error is a `Config` error. Unless a breaker is open, the hook is dead-lettered, at once
     /// or after a grace period.

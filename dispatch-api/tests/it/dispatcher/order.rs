@@ -12,7 +12,7 @@ use dispatch_api::dispatch::{
 use dispatch_api::message::{EnvelopeId, HeaderField, HeaderForwarding};
 use dispatch_api::plugin::Ordering;
 use dispatch_api::routes::{DeliveryOptions, OrderingKey, RouteTable};
-use dispatch_api::{Envelope, Outcome, SinkError};
+use dispatch_api::{Envelope, SinkError};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
@@ -144,29 +144,6 @@ async fn a_run_without_breakers_spends_its_retries_once_on_an_outage_and_again_a
             let left = (running.outbox.len(), running.outbox.take_dead().len());
             assert_eq!(left, (0, dead), "{ordering:?}");
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_single_key_opens_the_breaker_in_an_outage_but_not_beside_a_key_that_works() {
-    for (keys, is_open) in [(1, true), (2, false)] {
-        let sink = Scripted::self_limited(Ordering::PerKey, move |call| match call.number % keys {
-            0 => (
-                SECOND / 50,
-                Err(SinkError::transient(Outcome::Unknown, "Http500", "")),
-            ),
-            _ => (SECOND / 50, stored()),
-        });
-        let running = start(MemoryOutbox::new(), settings(), keyed_table(&sink));
-        for hook in keyed(30, keys) {
-            running.outbox.push(&hook, ["main"]);
-            sleep(SECOND / 2).await;
-        }
-        assert_eq!(
-            !running.dispatcher.open_breakers().is_empty(),
-            is_open,
-            "{keys} keys"
-        );
     }
 }
 

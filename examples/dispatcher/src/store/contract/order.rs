@@ -24,7 +24,7 @@ on_both_stores!(
     a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head,
     a_sink_without_order_releases_the_keys_that_strict_order_had_blocked,
     a_backlog_that_was_blocked_under_another_ordering_key_is_delivered,
-    a_failed_head_that_holds_back_others_opens_the_breaker,
+    a_missing_destination_opens_the_breaker_through_the_head_of_a_backlog,
 );
 
 /// The key whose hooks fail while the destination is down.
@@ -33,6 +33,7 @@ const FAILING: u64 = 0;
 #[derive(Debug, Default)]
 struct Destination {
     is_down: AtomicBool,
+    is_missing: bool,
     /// The first attempt of each hook whose number is a multiple of this fails.
     flaky_every: Option<u64>,
     /// The key and the number of each stored hook.
@@ -45,6 +46,10 @@ struct Client(Arc<Destination>, Ordering);
 #[async_trait]
 impl Sink for Client {
     async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError> {
+        if self.0.is_missing {
+            return Err(SinkError::config("UnknownTopic", "").with_grace_period());
+        }
+
         let body: Value = serde_json::from_slice(hook.body()).unwrap();
         let [key, number] = ["key", "number"].map(|field| body[field].as_u64().unwrap());
         let is_flaky = self.0.flaky_every.is_some_and(|it| number % it == 0);
@@ -232,8 +237,11 @@ async fn a_backlog_that_was_blocked_under_another_ordering_key_is_delivered(stor
     assert_eq!(destination.numbers(FAILING).len(), count as usize);
 }
 
-async fn a_failed_head_that_holds_back_others_opens_the_breaker(store: Fixture) {
-    let destination = Destination::down();
+async fn a_missing_destination_opens_the_breaker_through_the_head_of_a_backlog(store: Fixture) {
+    let destination = Arc::new(Destination {
+        is_missing: true,
+        ..Destination::default()
+    });
     let node = destination.serve(&store).await;
     add(&store, FAILING, 0..2).await;
     let is_open = async || !node.dispatcher.open_breakers().is_empty();
