@@ -36,6 +36,11 @@ const MAX_PROBES: usize = 8;
 /// For this long, a success counts as a sign that its destination works.
 pub(super) const RECENT: Duration = Duration::from_secs(10);
 
+/// Returns the delay between two rounds of probes, when an outage has lasted this long.
+pub(in crate::dispatch) fn probe_delay(outage: Duration) -> Duration {
+    (outage / OUTAGE_DIVISOR).min(MAX_DELAY)
+}
+
 /// The kind of member whose failures a breaker counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Members {
@@ -189,7 +194,7 @@ impl Breaker {
 
         // The delay depends on the length of the outage and not on the number of probes, so probes
         // that `retry_at` starts early do not lengthen it.
-        let delay = (outage / OUTAGE_DIVISOR).min(MAX_DELAY);
+        let delay = probe_delay(outage);
         let (delay, min_probes) = match is_relapse {
             true => (Duration::ZERO, 4 * MAX_PROBES),
             false => (
@@ -235,7 +240,7 @@ impl Breaker {
     /// Opens the breaker for at least `delay`, and for longer as the throttling continues.
     pub(super) fn throttled(&mut self, delay: Duration, now: Instant) {
         let since = self.opened_at().unwrap_or(now);
-        let until = now + delay.max(((now - since) / OUTAGE_DIVISOR).min(MAX_DELAY));
+        let until = now + delay.max(probe_delay(now - since));
         let until = self.open.map_or(until, |open| open.until.max(until));
         let cause = match self.open.map(|open| open.cause) {
             Some(Cause::Failures | Cause::Both) => Cause::Both,

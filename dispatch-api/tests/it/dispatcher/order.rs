@@ -1,6 +1,7 @@
 //! The order of deliveries to sinks that preserve order.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -76,6 +77,29 @@ async fn a_key_that_fails_delays_no_other_key_and_recovers_in_order_at_its_old_r
         let limit = healthy[0].end * 10 / 9;
         assert!(outage[1].end <= limit + 2 * SECOND, "{spans:?}");
         assert!(outage[0].end - outage[0].start <= limit, "{spans:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hook_that_blocks_others_is_retried_as_often_as_a_breaker_probes() {
+    // The hooks, the limit on attempts, and the range of the longest backoff in seconds.
+    let cases = [
+        (100, None, 14..16),
+        (1, None, 240..301),
+        (100, NonZeroU32::new(20), 240..301),
+    ];
+    for (hooks, max_attempts, backoff) in cases {
+        let sink = Scripted::self_limited(Ordering::PerKeyWhenAwaited, |_| (SECOND / 50, busy()));
+        let mut settings = settings();
+        settings.retry.max_attempts = max_attempts;
+        let _running = start(keyed_outbox(hooks, 1), settings, keyed_table(&sink));
+        sleep(1_500 * SECOND).await;
+
+        let calls = sink.calls();
+        let gaps = calls.windows(2).map(|pair| pair[1].at - pair[0].at);
+        let longest = gaps.max().unwrap().as_secs();
+        assert!(backoff.contains(&longest), "{hooks} hooks: {longest} s");
+        assert!(calls.len() < 150, "{hooks} hooks: {} calls", calls.len());
     }
 }
 
