@@ -41,7 +41,7 @@ async fn main() -> Result<()> {
     println!("1. Starting an SQS server that will fail nine requests.");
     let sqs = unreliable_sqs().await?;
     // The test server's settings replace your own AWS variables.
-    let services = HostServices::for_application().with_environment(|name| match name {
+    let services = HostServices::new().with_environment(|name| match name {
         "AWS_REGION" => Some("us-east-1".to_owned()),
         "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("test".to_owned()),
         _ => None,

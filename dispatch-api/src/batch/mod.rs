@@ -18,10 +18,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub use self::entry::{BatchEntry, BatchSender, Flush};
-use self::queue::{Arrival, EntryId};
+use self::queue::{Admitted, Arrival, EntryId};
 pub use self::reply::{Answer, BatchReply};
-pub use self::settings::{BatchSettings, FlushReason, QueueFull};
+pub use self::settings::{AwaitedSettings, BatchSettings, FlushReason, QueueFull};
 use self::state::{Caller, Shared, Slot, Worker, stopped};
+use crate::contract::departure::Departure;
 use crate::contract::drain::DrainReport;
 use crate::contract::error::{Outcome, SinkError};
 use crate::support::runtime::{current_runtime, now, timeout_at};
@@ -161,6 +162,10 @@ impl<S: BatchSender> Batcher<S> {
             ordering_key: entry.ordering_key.clone(),
             bytes: entry.bytes,
             is_direct,
+            is_awaited: entry
+                .departure
+                .as_ref()
+                .is_some_and(Departure::is_of_sender),
             entry: Slot {
                 entry: entry.entry,
                 caller: Caller {
@@ -178,8 +183,8 @@ impl<S: BatchSender> Batcher<S> {
             return Err(closed());
         }
 
-        let id = match state.queue.admit(arrival, now()) {
-            Ok(id) => id,
+        let Admitted { id, wakes_worker } = match state.queue.admit(arrival, now()) {
+            Ok(admitted) => admitted,
             Err(full) => return Ok(Err(full)),
         };
 
@@ -189,7 +194,7 @@ impl<S: BatchSender> Batcher<S> {
             let is_report_due = id.number().is_multiple_of(LOAD_REPORTED_EVERY);
             // With several runtimes, the worker that an earlier entry woke may not be running.
             let has_peers = state.workers.len() > 1;
-            if is_direct || is_report_due || has_peers || state.queue.should_wake_worker() {
+            if is_direct || is_report_due || has_peers || wakes_worker {
                 worker.wake.notify_one();
             }
         } else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::contract::capacity::Capacity;
 use crate::contract::codes::CodeKind;
 use crate::contract::error::{Outcome, SinkError};
+use crate::support::adaptive::MAX_LIMIT;
 
 /// A sender keeps this many batches of one ordering key at the sink.
 const BATCHES_PER_KEY: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
@@ -32,9 +33,14 @@ pub struct BatchSettings {
     /// The maximum number of requests in flight. Default 8.
     pub max_inflight: NonZeroUsize,
     /// Whether the number of requests in flight follows the destination's latency instead, as
-    /// [`adaptive_concurrency`](crate::routes::DeliveryOptions::adaptive_concurrency) describes.
+    /// [`concurrency`](crate::routes::DeliveryOptions::concurrency) describes.
     /// The limit then starts at `max_inflight`, or at 8 if that is more. Default `false`.
     pub adaptive_inflight: bool,
+    /// The value above which the adaptive limit is not raised. Default 1,024.
+    pub max_adaptive_inflight: usize,
+    /// The timeout of a request. The adaptive limit is not raised while the latency is near it.
+    /// Default 30 s.
+    pub timeout: Duration,
     /// A batch that is not full is sent only while fewer requests than this are in flight. Until
     /// then it keeps filling. Default: no limit other than the one for all requests.
     pub max_inflight_partial: Option<NonZeroUsize>,
@@ -42,6 +48,37 @@ pub struct BatchSettings {
     /// the previous one was sent, unless it is flushed. Use it for a destination whose quota counts
     /// requests. Default zero.
     pub partial_interval: Duration,
+    /// The settings for the entries of a [`Sender`](crate::Sender), whose callers wait. With `None`,
+    /// which is the default, they are treated like any other entry.
+    pub awaited: Option<AwaitedSettings>,
+}
+
+/// The settings that replace those of [`BatchSettings`] for the entries of a
+/// [`Sender`](crate::Sender).
+///
+/// The batcher recognizes such an entry by its [departure](super::BatchEntry::with_departure).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AwaitedSettings {
+    /// How long a batch waits to fill while the batcher has such an entry. Default 1 ms.
+    pub linger: Duration,
+    /// The maximum number of entries without a result. Default: only the bytes are limited.
+    pub queue_max_entries: usize,
+    /// The same for one tenant. Default: only the bytes are limited.
+    pub queue_max_tenant_entries: usize,
+    /// The value at which an adaptive limit starts. Default 128.
+    pub initial_inflight: NonZeroUsize,
+}
+
+impl Default for AwaitedSettings {
+    fn default() -> Self {
+        Self {
+            linger: Duration::from_millis(1),
+            queue_max_entries: usize::MAX,
+            queue_max_tenant_entries: usize::MAX,
+            initial_inflight: NonZeroUsize::new(128).expect("128 is not zero"),
+        }
+    }
 }
 
 impl BatchSettings {
@@ -49,13 +86,23 @@ impl BatchSettings {
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let at_least_one = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
-        let total = at_least_one(self.queue_max_entries);
+        let awaited = self.for_senders();
+        let total = at_least_one(awaited.queue_max_entries);
         Capacity::Queue {
             total,
-            per_tenant: at_least_one(self.queue_max_tenant_entries).min(total),
+            per_tenant: at_least_one(awaited.queue_max_tenant_entries).min(total),
             per_key: self.max_entries.saturating_mul(BATCHES_PER_KEY),
             is_adaptive: self.adaptive_inflight,
         }
+    }
+
+    pub(super) fn for_senders(&self) -> AwaitedSettings {
+        self.awaited.unwrap_or(AwaitedSettings {
+            linger: self.linger,
+            queue_max_entries: self.queue_max_entries,
+            queue_max_tenant_entries: self.queue_max_tenant_entries,
+            initial_inflight: self.max_inflight,
+        })
     }
 }
 
@@ -70,8 +117,11 @@ impl Default for BatchSettings {
             queue_max_tenant_entries: 1_024,
             max_inflight: NonZeroUsize::new(8).expect("8 is not zero"),
             adaptive_inflight: false,
+            max_adaptive_inflight: MAX_LIMIT,
+            timeout: Duration::from_secs(30),
             max_inflight_partial: None,
             partial_interval: Duration::ZERO,
+            awaited: None,
         }
     }
 }

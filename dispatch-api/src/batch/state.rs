@@ -10,7 +10,6 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::entry::BatchSender;
-use super::feedback::Feedback;
 use super::queue::{Batch, Next, Queue, Reserved};
 use super::reply::Answer;
 use super::settings::BatchSettings;
@@ -217,8 +216,7 @@ impl<E> State<E> {
             for caller in request.callers {
                 caller.answer(Err(stopped()));
             }
-            self.queue
-                .answered(request.reserved, Feedback::Nothing, now);
+            self.queue.answered(request.reserved, None, now);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-/// The default number of deliveries that a host runs at once for a sink that has no limit of its
+/// The number of deliveries that a host runs at once, at first, for a sink that has no limit of its
 /// own.
 pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
 
@@ -15,15 +15,16 @@ pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("
 pub enum Capacity {
     /// Each delivery is a request, and the host limits their number.
     ///
-    /// The limit is the first of these that is set: the sink's option `concurrency`, `default`, the
-    /// [limit](crate::plugin::HostServices::with_sink_concurrency) of a dispatcher's services, and
-    /// that of the services with which the sink was built. Otherwise it is 8.
+    /// The limit adapts to the destination, unless one of these sets a number: the sink's option
+    /// `concurrency`, the [limit](crate::plugin::HostServices::with_sink_concurrency) of a dispatcher's
+    /// services, or that of the services with which the sink was built. The first that is set applies.
     Host {
-        /// The limit that suits this kind of sink.
+        /// The limit that suits this kind of sink. An adaptive limit starts at this value instead of
+        /// 8, and it replaces a number that the services have set.
         default: Option<NonZeroUsize>,
     },
     /// The sink enforces its own limit, and rejects excess deliveries with `RetryAfter`. The host
-    /// applies only the sink's option `concurrency`.
+    /// applies only a number in the sink's option `concurrency`.
     Own,
     /// The sink queues deliveries, sends them in batches, and limits its own requests. Get this value
     /// from [`BatchSettings::capacity`](crate::batch::BatchSettings::capacity).
@@ -44,7 +45,7 @@ pub enum Capacity {
 }
 
 /// A limit on requests in flight, which is the value of a `concurrency` key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Concurrency {
     /// This number of requests.
     Fixed(NonZeroUsize),
@@ -62,6 +63,20 @@ impl Concurrency {
     }
 }
 
+/// The limits that a host has set in the services with which it built a sink.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HostLimits {
+    pub(crate) concurrency: Option<Concurrency>,
+    pub(crate) files: Option<NonZeroUsize>,
+}
+
+impl HostLimits {
+    pub(crate) const NONE: Self = Self {
+        concurrency: None,
+        files: None,
+    };
+}
+
 impl Capacity {
     /// The limit that an engine applies to deliveries, given the sink's option and the host's
     /// setting. `None` if the sink alone limits them.
@@ -71,12 +86,21 @@ impl Capacity {
         host: Concurrency,
     ) -> Option<Concurrency> {
         match self {
-            Self::Host { default } => {
-                Some(option.or(default.map(Concurrency::Fixed)).unwrap_or(host))
-            }
-            Self::Own => option,
+            Self::Host { default } => Some(option.unwrap_or(match host {
+                Concurrency::Fixed(limit) => Concurrency::Fixed(default.unwrap_or(limit)),
+                Concurrency::Auto => Concurrency::Auto,
+            })),
+            Self::Own => option.filter(|it| *it != Concurrency::Auto),
             // A limit on deliveries would keep the batches from filling.
             Self::Queue { .. } => None,
+        }
+    }
+
+    /// The value at which an engine's adaptive limit starts.
+    pub(crate) fn initial_limit(self) -> usize {
+        match self {
+            Self::Host { default: Some(it) } => it.get(),
+            _ => DEFAULT_SINK_CONCURRENCY.get(),
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! The documentation of [`SinkPlugin`](crate::plugin::SinkPlugin) lists them for plugin authors.
 
+use super::error::{ErrorClass, SinkError};
+use crate::support::adaptive::Signal;
+
 pub(crate) const OUT_OF_FILES: &str = "TooManyOpenFiles";
 
 /// What a code means to the engines.
@@ -21,7 +24,7 @@ pub(crate) enum CodeKind {
     /// The sink has been drained. A sender retries only if it has routes, and the next swap
     /// replaces the sink, unless each tenant has its own.
     Closed,
-    /// With `Transient`, a batcher lowers its adaptive limit. If the error is `lasting`, a sender
+    /// With `Transient`, an adaptive limit falls. If the error is `lasting`, a sender
     /// reports the previous attempt's error instead.
     TimedOut,
     /// The delivery must wait for an earlier one, or follow a swap.
@@ -62,4 +65,16 @@ pub(crate) fn is_deferral(code: &str) -> bool {
         CodeKind::of(code),
         CodeKind::Deferred | CodeKind::QueueFull | CodeKind::OutOfFiles
     )
+}
+
+/// What a failed request says about its destination's load, if anything.
+pub(crate) fn signal_of(error: &SinkError) -> Option<Signal> {
+    match (error.class(), CodeKind::of(error.code())) {
+        _ if is_deferral(error.code()) => None,
+        (_, CodeKind::Recalled) => None,
+        (ErrorClass::Transient, CodeKind::TimedOut) => Some(Signal::TimedOut),
+        (ErrorClass::Transient, _) => Some(Signal::Failed),
+        (ErrorClass::RetryAfter(_), _) => Some(Signal::Throttled),
+        _ => None,
+    }
 }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::intercept::declared;
 use super::options::{Problems, unknown};
 use super::services::{HostServices, ServicesId};
+use crate::contract::capacity::HostLimits;
 use crate::contract::sink::Sink;
 use crate::support::encoding::Fingerprint;
 
@@ -80,7 +81,12 @@ impl BuiltSink {
     pub fn new(sink: Arc<dyn Sink>) -> Self {
         let address = Arc::as_ptr(&sink).addr();
         let key = SinkKey::new(HAND_BUILT, &address.into(), Fingerprint::default());
-        Self::of(key, declared(sink, None), Identity::Handle(address), None)
+        Self::of(
+            key,
+            declared(sink, HostLimits::NONE),
+            Identity::Handle(address),
+            None,
+        )
     }
 
     pub(crate) fn from_recipe(

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::contract::capacity::{Concurrency, DEFAULT_SINK_CONCURRENCY};
+use crate::contract::capacity::{Concurrency, DEFAULT_SINK_CONCURRENCY, HostLimits};
 use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
 use crate::contract::retry::Draw;
@@ -42,10 +42,8 @@ pub(crate) type Lease = Arc<dyn Fn() -> Option<Instant> + Send + Sync>;
 #[derive(Clone)]
 pub struct HostServices {
     claim_check: Option<Arc<dyn ClaimCheck>>,
-    sink_concurrency: NonZeroUsize,
-    adaptive_concurrency: bool,
-    is_concurrency_explicit: bool,
-    is_for_application: bool,
+    sink_concurrency: Option<NonZeroUsize>,
+    adaptive_concurrency: Option<bool>,
     clock: Arc<dyn Clock>,
     entropy: Arc<Mutex<fastrand::Rng>>,
     environment: Arc<Environment>,
@@ -72,10 +70,8 @@ pub trait Extension: Any + Send + Sync {}
 pub(crate) struct ServicesId {
     parts: [usize; 7],
     file_limit: Option<NonZeroUsize>,
-    sink_concurrency: NonZeroUsize,
-    adaptive_concurrency: bool,
-    is_concurrency_explicit: bool,
-    is_for_application: bool,
+    sink_concurrency: Option<NonZeroUsize>,
+    adaptive_concurrency: Option<bool>,
 }
 
 impl Default for HostServices {
@@ -85,19 +81,14 @@ impl Default for HostServices {
 }
 
 impl HostServices {
-    /// Creates the default services: no claim check, 8 concurrent deliveries per sink, the system
-    /// clock, unseeded random numbers and the process environment.
-    ///
-    /// These suit a host that delivers in the background. If callers wait for their sends, use
-    /// [`for_application`](Self::for_application).
+    /// Creates the default services: no claim check, an adaptive limit on each sink's requests, the
+    /// system clock, unseeded random numbers and the process environment.
     #[must_use]
     pub fn new() -> Self {
         Self {
             claim_check: None,
-            sink_concurrency: DEFAULT_SINK_CONCURRENCY,
-            adaptive_concurrency: false,
-            is_concurrency_explicit: false,
-            is_for_application: false,
+            sink_concurrency: None,
+            adaptive_concurrency: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(Mutex::new(fastrand::Rng::new())),
             environment: Arc::new(|name| std::env::var(name).ok()),
@@ -112,21 +103,10 @@ impl HostServices {
         }
     }
 
-    /// Like [`new`](Self::new), for a host whose callers wait for their sends, as with a
-    /// [`Sender`](crate::Sender).
-    ///
-    /// Plugins may then choose defaults that keep that wait short. An idle SQS sink sends at once,
-    /// and a busy one adapts its number of requests to the queue. The NATS, Kafka and HTTP sinks
-    /// are not affected.
-    ///
-    /// The messages do not change. A sink's explicit options take precedence. For a batching sink
-    /// that is built by name, so does [`with_sink_concurrency`](Self::with_sink_concurrency).
+    /// The same as [`new`](Self::new).
     #[must_use]
     pub fn for_application() -> Self {
-        Self {
-            is_for_application: true,
-            ..Self::new()
-        }
+        Self::new()
     }
 
     /// Sets the store for bodies that exceed a sink's
@@ -140,19 +120,18 @@ impl HostServices {
         self
     }
 
-    /// Sets the number of concurrent deliveries for a sink that has no limit of its own.
+    /// Replaces the adaptive limit on the requests of each sink with a fixed number. A sink's own
+    /// options take precedence.
     #[must_use]
     pub fn with_sink_concurrency(mut self, concurrency: NonZeroUsize) -> Self {
-        self.sink_concurrency = concurrency;
-        self.is_concurrency_explicit = true;
+        self.sink_concurrency = Some(concurrency);
         self
     }
 
     /// Sets [`adaptive_concurrency`](HostServices::adaptive_concurrency).
     #[must_use]
     pub fn with_adaptive_concurrency(mut self, is_adaptive: bool) -> Self {
-        self.adaptive_concurrency = is_adaptive;
-        self.is_concurrency_explicit = true;
+        self.adaptive_concurrency = Some(is_adaptive);
         self
     }
 
@@ -237,47 +216,30 @@ impl HostServices {
         self.claim_check.as_ref()
     }
 
-    /// Returns the number of concurrent deliveries for a sink that has no limit of its own.
+    /// Returns the limit on a sink's requests in flight, or the initial value of an adaptive limit.
     #[must_use]
     pub fn sink_concurrency(&self) -> NonZeroUsize {
-        self.sink_concurrency
+        self.sink_concurrency.unwrap_or(DEFAULT_SINK_CONCURRENCY)
     }
 
-    /// Whether an adaptive limit replaces [`sink_concurrency`](HostServices::sink_concurrency).
-    /// A sink that batches passes this to
-    /// [`BatchSettings::adaptive_inflight`](crate::batch::BatchSettings::adaptive_inflight).
+    /// Whether the limit on a sink's requests adapts to its destination. By default it does, unless
+    /// [`with_sink_concurrency`](Self::with_sink_concurrency) has set a number. A sink that batches
+    /// passes this to [`BatchSettings::adaptive_inflight`](crate::batch::BatchSettings::adaptive_inflight).
     #[must_use]
     pub fn adaptive_concurrency(&self) -> bool {
         self.adaptive_concurrency
+            .unwrap_or(self.sink_concurrency.is_none())
     }
 
-    /// Whether the host, or the sink's `concurrency` key, has set
-    /// [`sink_concurrency`](Self::sink_concurrency) or
-    /// [`adaptive_concurrency`](Self::adaptive_concurrency). If not, a plugin may prefer its own
-    /// default to theirs.
-    #[must_use]
-    pub fn is_concurrency_explicit(&self) -> bool {
-        self.is_concurrency_explicit
-    }
-
-    /// The limit for a sink that has none of its own.
-    pub(crate) fn limit(&self) -> Concurrency {
-        match self.adaptive_concurrency {
-            true => Concurrency::Auto,
-            false => Concurrency::Fixed(self.sink_concurrency),
+    pub(crate) fn limits(&self) -> HostLimits {
+        let is_set = self.sink_concurrency.is_some() || self.adaptive_concurrency.is_some();
+        HostLimits {
+            concurrency: is_set.then(|| match self.adaptive_concurrency() {
+                true => Concurrency::Auto,
+                false => Concurrency::Fixed(self.sink_concurrency()),
+            }),
+            files: self.file_limit,
         }
-    }
-
-    /// The same, unless it is the default.
-    pub(crate) fn explicit_limit(&self) -> Option<Concurrency> {
-        self.is_concurrency_explicit.then(|| self.limit())
-    }
-
-    /// Whether the host's callers wait for their sends. See
-    /// [`for_application`](Self::for_application).
-    #[must_use]
-    pub fn is_for_application(&self) -> bool {
-        self.is_for_application
     }
 
     /// Returns the wall-clock time.
@@ -418,8 +380,6 @@ impl HostServices {
             claim_check,
             sink_concurrency,
             adaptive_concurrency,
-            is_concurrency_explicit,
-            is_for_application,
             clock,
             entropy,
             environment,
@@ -445,8 +405,6 @@ impl HostServices {
             file_limit: *file_limit,
             sink_concurrency: *sink_concurrency,
             adaptive_concurrency: *adaptive_concurrency,
-            is_concurrency_explicit: *is_concurrency_explicit,
-            is_for_application: *is_for_application,
         }
     }
 

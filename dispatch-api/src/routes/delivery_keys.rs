@@ -26,8 +26,7 @@ pub struct DeliveryKeys {
     /// Default false: only FIFO queues, NATS and Kafka receive their hooks in order.
     ordered: bool,
     /// The maximum number of requests in flight, per node: 1 to 1024, or `"auto"` for a limit that
-    /// follows the destination's latency. Default: the plugin's own limit, or
-    /// `dispatch.sink_concurrency`.
+    /// follows the destination's latency. Default: `dispatch.sink_concurrency`.
     concurrency: Option<Concurrency>,
     /// Limits the rate of delivery attempts. Default: no limit.
     rate_limit: Option<RawRateLimit>,

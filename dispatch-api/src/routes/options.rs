@@ -13,8 +13,8 @@ const MAX_KEY_BYTES: usize = 256;
 
 /// How deliveries to a sink are ordered and limited.
 ///
-/// Limits apply per dispatcher and, for a [template](super::NamedSink::per_tenant), per tenant.
-/// A [`Sender`](crate::Sender::for_routes) applies all options but `rate_limit`.
+/// Limits apply per dispatcher or [sender](crate::Sender::for_routes) and, for a
+/// [template](super::NamedSink::per_tenant), per tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeliveryOptions {
@@ -24,14 +24,15 @@ pub struct DeliveryOptions {
     /// dispatcher then retries configuration errors, and
     /// requires [`Outbox::supports_strict_order`](crate::dispatch::Outbox::supports_strict_order).
     pub ordered: bool,
-    /// The maximum number of requests in flight. A sink that
+    /// A fixed limit on requests in flight. A sink that
     /// [batches](crate::plugin::Capacity::Queue) enforces its own limit, which it takes from
     /// the [`HostServices`](crate::plugin::HostServices::sink_concurrency) that it is built with.
+    ///
+    /// By default, the limit adapts to the destination, up to 1,024. It starts at 8, rises while the
+    /// latency stays near its minimum, and falls when requests queue, time out or are throttled.
     pub concurrency: Option<NonZeroUsize>,
-    /// Whether the limit on requests in flight adapts to the destination instead of being fixed by
-    /// `concurrency`. The limit stays between 1 and 1,024. It starts at 8, rises while the latency
-    /// stays near its minimum, and falls when requests queue, time out or are throttled. A sink
-    /// that batches takes this setting from its
+    /// Makes the limit adapt even if `concurrency` or the host has set a number. A sink that batches
+    /// takes this setting from its
     /// [`HostServices`](crate::plugin::HostServices::adaptive_concurrency) too.
     pub adaptive_concurrency: bool,
     /// The maximum rate of attempts.

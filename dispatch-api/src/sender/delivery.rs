@@ -15,11 +15,13 @@ use tokio::time::{Instant, timeout_at};
 use super::capacity::{Group, SinkCapacity};
 use super::lock;
 use super::tenant::{InWave, Turn};
+use super::wave::WaveSize;
 use crate::batch::{Answer, QueueFull};
-use crate::contract::codes::{CodeKind, is_deferral};
+use crate::contract::codes::{CodeKind, is_deferral, signal_of};
 use crate::contract::departure::{Departure, RoundTrip, Stage, TimeLimit, timed_out};
 use crate::contract::error::{ErrorClass, Outcome, SinkError};
 use crate::contract::receipt::Receipt;
+use crate::support::adaptive::Signal;
 
 /// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
 /// may request a delay of zero.
@@ -55,11 +57,12 @@ impl SinkCapacity {
             on_wait();
             turn.hold();
         };
-        let _permit = match self.deliveries.try_acquire() {
-            Ok(permit) => permit,
-            Err(_) => {
+        let bytes = turn.borrow().bytes;
+        let mut permit = match self.admission.try_admit(bytes) {
+            Some(permit) => permit,
+            None => {
                 hold_turn(turn.borrow());
-                acquire(&self.deliveries, time.deadline).await?
+                Box::pin(self.admission.admit(bytes, time.deadline)).await?
             }
         };
 
@@ -86,6 +89,7 @@ impl SinkCapacity {
                 }
             }
 
+            permit.start();
             let mut delivery = pin!(deliver());
             // The first poll fixes the message's position, so Tokio's budget must not cut it short.
             let Some(result) = poll_immediate(unconstrained(delivery.as_mut())).await else {
@@ -103,6 +107,7 @@ impl SinkCapacity {
                 }
                 self.finished.notify_one();
                 let result = result.unwrap_or_else(|_| Err(overran()));
+                permit.end(started, self.signal(&result));
                 return concluded(result, departure, in_wave).map(Some);
             };
             let Some(delay) = result.as_ref().err().and_then(deferral) else {
@@ -131,6 +136,14 @@ impl SinkCapacity {
                 return result.map(Some);
             }
         }
+    }
+
+    fn signal(&self, result: &Answer) -> Option<Signal> {
+        let signal = result
+            .as_ref()
+            .map_or_else(signal_of, |_| Some(Signal::Succeeded));
+        // One bad key can fail a whole wave, which must not slow the other keys.
+        signal.filter(|it| *it != Signal::Failed || self.wave != Some(WaveSize::Unlimited))
     }
 }
 

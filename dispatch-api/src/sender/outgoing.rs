@@ -196,6 +196,7 @@ impl Outgoing {
             *id = Fingerprint::of([tenant.as_bytes(), id.as_bytes()]).to_hex();
         }
         let mut ctx = DeliveryContext::attempt(NonZeroU32::MIN).with_additions(additions);
+        ctx.is_awaited = true;
         if has_callers_id && !ctx.has_deduplication_id() {
             ctx = ctx.marked_for_tenant(&envelope);
         }

@@ -9,23 +9,30 @@
 //! distinguishes the two, so from time to time a *measurement* determines the baseline again at a
 //! third of the limit.
 //!
-//! From its initial value, the limit doubles up to 1,024 while it is reached and the latency is
-//! within 25% of the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the
-//! latency holds the limit down, a measurement runs every 60 round trips, and at most every 10
-//! seconds.
+//! From its initial value, the limit doubles while it is reached and the latency is within 25% of
+//! the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the latency holds
+//! the limit down, a measurement runs every 60 round trips, and at most every 10 seconds.
+//!
+//! Quick responses arrive first, and can hide a queue. The limit therefore rises only to twice the
+//! number of successes within one baseline, which is the concurrency that the destination has proved.
+//! It is not raised above its initial value while recent requests have taken 40% of the timeout.
 //!
 //! If requests repeatedly time out or are throttled, and more than one in 20 does, the limit is
 //! halved, and stays below its old value for 10 seconds unless it recovers. Other errors halve it
 //! when they exceed one in 10, because some destinations shed load with them. They leave it at its
-//! initial value or more if they also occur without load, if tenants share the sink, or if the sink
-//! batches.
+//! initial value or more if they also occur without load.
+//!
+//! An overload that follows a raise can stop all deliveries, by a crash or a long `Retry-After`. The
+//! limit then stays at half of that load, or at its initial value, for 20 times as long as the pause
+//! has lasted, up to 15 minutes.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 pub(crate) const INITIAL_LIMIT: usize = 8;
-const MAX_LIMIT: f64 = 1_024.0;
+pub(crate) const MAX_LIMIT: usize = 1_024;
 
 /// The target latency is this multiple of the baseline, plus a margin for the host's own delays.
 const TARGET_FACTOR: f64 = 1.75;
@@ -55,25 +62,73 @@ const UNRELATED_TIME: Duration = Duration::from_secs(60);
 /// For this long after an overload, the limit stays below the limit that caused the overload.
 const CEILING_TIME: Duration = Duration::from_secs(10);
 
+/// A ceiling lasts for this multiple of the pause that its overload has caused, so that probing costs
+/// a twentieth of the time.
+const CEILING_PAUSES: u32 = 20;
+const MAX_CEILING_TIME: Duration = Duration::from_secs(900);
+/// A request that finds every worker busy takes twice as long. The limit is therefore not raised while
+/// one of this many successes has taken more than `TIMEOUT_SHARE` of the timeout.
+const WARY_REQUESTS: u32 = 100;
+const TIMEOUT_SHARE: f64 = 0.4;
+
+/// What is known of a destination before its first request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bounds {
+    pub(crate) initial: usize,
+    /// The highest limit, unless `initial` is higher.
+    pub(crate) max: usize,
+    /// The longest time that a request can take.
+    pub(crate) timeout: Duration,
+}
+
+/// What the result of a request says about the destination's load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Signal {
+    Succeeded,
+    TimedOut,
+    Throttled,
+    /// Any other transient error. A destination may be using it to shed load.
+    Failed,
+}
+
 /// The time at which a request was sent, and the load at that time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     pub(crate) departed: Instant,
     /// The number of requests in flight, including this one.
     pub(crate) in_flight: usize,
+    /// The size of the request, or the same number for all requests if that is unknown.
+    pub(crate) bytes: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct AdaptiveLimit {
+    bounds: Bounds,
     limit: f64,
-    initial: f64,
+    /// The value toward which successes raise the limit.
+    goal: f64,
+    /// When the requests of about the last baseline succeeded.
+    recent: VecDeque<Instant>,
+    /// The share of the limit that was in use when a request last had to wait.
+    usable: f64,
+    /// The number of quick successes that must still follow one that came close to the timeout.
+    wary_for: u32,
     floor: f64,
     /// The limit in the last period whose latency met the target.
     good_limit: f64,
     baseline: Option<Duration>,
     measured_at: Instant,
     measurement: Option<Measurement>,
+    raised_at: Option<Instant>,
+    /// When a request last had to wait because of the limit.
+    reached_at: Option<Instant>,
     overload: Option<Overload>,
+    /// The ceiling of an overload that followed a raise, and its time. It becomes `lasting` at the
+    /// next success, which shows how long the pause was.
+    suspected: Option<Ceiling>,
+    /// A ceiling that outlasts `overload`, and its end.
+    lasting: Option<Ceiling>,
+    last_timeout: Option<Timeout>,
     /// When a request last failed although no other was in flight.
     failed_alone_at: Option<Instant>,
     period: Period,
@@ -86,6 +141,8 @@ struct Measurement {
     before: Load,
     /// The latency before the last reduction.
     previous: Duration,
+    /// The lowest limit that may follow.
+    least: f64,
 }
 
 /// The last event that halved the limit.
@@ -95,6 +152,28 @@ struct Overload {
     ceiling: f64,
     /// The overload is inferred only from errors, which may have another cause.
     is_presumed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Ceiling {
+    limit: f64,
+    time: Instant,
+}
+
+/// A request that timed out. Later successes tell an outage from a slow uplink.
+#[derive(Clone, Copy, Debug)]
+struct Timeout {
+    took: Duration,
+    bytes: usize,
+}
+
+impl Timeout {
+    /// Returns how many such requests would finish in half of their timeout, if they shared a link
+    /// that needs `latency` for `bytes`.
+    fn requests_in_time(self, bytes: usize, latency: Duration) -> f64 {
+        let share = (bytes as f64 / self.bytes as f64).min(1.0);
+        self.took.div_duration_f64(2 * latency) * share
+    }
 }
 
 /// The mean latency and the mean number of requests in flight during a period.
@@ -111,6 +190,8 @@ struct Period {
     successes: u32,
     overloads: u32,
     errors: u32,
+    /// All failures, including those that may concern only their message or tenant.
+    failures: u32,
     total_latency: Duration,
     min_latency: Duration,
     total_in_flight: usize,
@@ -124,6 +205,7 @@ impl Period {
             successes: 0,
             overloads: 0,
             errors: 0,
+            failures: 0,
             total_latency: Duration::ZERO,
             min_latency: Duration::MAX,
             total_in_flight: 0,
@@ -133,20 +215,37 @@ impl Period {
 }
 
 impl AdaptiveLimit {
-    pub(crate) fn new(initial: usize, now: Instant) -> Self {
-        let initial = MAX_LIMIT.min(initial as f64);
+    pub(crate) fn new(bounds: Bounds, now: Instant) -> Self {
+        let initial = bounds.initial as f64;
         Self {
+            bounds,
             limit: initial,
-            initial,
+            goal: initial,
+            recent: VecDeque::new(),
+            usable: 1.0,
+            wary_for: 0,
             floor: 1.0,
             good_limit: initial,
             baseline: None,
             measured_at: now,
             measurement: None,
+            raised_at: None,
+            reached_at: None,
             overload: None,
+            suspected: None,
+            lasting: None,
+            last_timeout: None,
             failed_alone_at: None,
             period: Period::new(now),
         }
+    }
+
+    pub(crate) fn bounds(&self) -> Bounds {
+        self.bounds
+    }
+
+    fn initial(&self) -> f64 {
+        self.bounds.initial as f64
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -159,12 +258,57 @@ impl AdaptiveLimit {
         self.limit = self.limit.max(self.floor);
     }
 
-    /// Records that a request had to wait because of the limit.
-    pub(crate) fn reached(&mut self) {
+    /// Records that a request had to wait while `in_flight` were in flight. That can be less than the
+    /// limit, if the caller reserves a part of it.
+    pub(crate) fn reached(&mut self, in_flight: usize, now: Instant) {
+        self.usable = (in_flight.max(1) as f64 / self.limit).min(1.0);
         self.period.was_limit_reached = true;
+        self.reached_at = Some(now);
     }
 
-    pub(crate) fn succeeded(&mut self, sample: Sample, now: Instant) {
+    /// Records a failure that may be unrelated to the load. If they are frequent, the limit is not raised.
+    pub(crate) fn doubt(&mut self) {
+        self.period.failures += 1;
+    }
+
+    /// Records the result of a request. A failure does not lower the limit below `floor`.
+    pub(crate) fn record(&mut self, sample: Sample, signal: Signal, floor: usize, now: Instant) {
+        match signal {
+            Signal::Succeeded => {
+                let share = (now - sample.departed).div_duration_f64(self.bounds.timeout);
+                self.wary_for = match share > TIMEOUT_SHARE {
+                    true => WARY_REQUESTS,
+                    false => self.wary_for.saturating_sub(1),
+                };
+                self.recover(sample, now);
+                self.succeeded(sample, now);
+                self.raise(now);
+            }
+            Signal::TimedOut => {
+                let (took, bytes) = (now - sample.departed, sample.bytes);
+                self.last_timeout = Some(Timeout { took, bytes });
+                self.overloaded(sample, floor, now);
+            }
+            Signal::Throttled => {
+                self.last_timeout = None;
+                self.overloaded(sample, floor, now);
+            }
+            Signal::Failed => {
+                self.last_timeout = None;
+                self.failed(sample, floor, now);
+            }
+        }
+    }
+
+    fn succeeded(&mut self, sample: Sample, now: Instant) {
+        if let Some(ceiling) = self.suspected.take_if(|it| it.time < sample.departed) {
+            let lasts = ((sample.departed - ceiling.time) * CEILING_PAUSES).min(MAX_CEILING_TIME);
+            if lasts > CEILING_TIME {
+                let time = now + lasts;
+                self.lasting = Some(Ceiling { time, ..ceiling });
+            }
+        }
+
         let period = &mut self.period;
         if now < period.begins {
             return;
@@ -197,18 +341,45 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Raises a limit that timeouts have lowered to `requests`, or to [`INITIAL_LIMIT`] if that is
-    /// less. Light traffic would otherwise never raise it.
-    pub(crate) fn recover(&mut self, requests: f64) {
-        let requests = requests.min(INITIAL_LIMIT as f64);
-        if let Some(overload) = self.overload.as_mut().filter(|it| it.ceiling < requests) {
+    /// Moves the limit toward its goal after a success.
+    fn raise(&mut self, now: Instant) {
+        let window = self.baseline.unwrap_or(Duration::MAX).max(TARGET_MARGIN);
+        let is_old = |at: &mut Instant| now - *at >= window;
+        while self.recent.pop_front_if(is_old).is_some() {}
+        if self.recent.len() == MAX_LIMIT {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(now);
+
+        let proved = self.recent.len() as f64 / self.usable;
+        let limit = self.goal.min(2.0 * proved);
+        if limit > self.limit {
+            self.limit = limit;
+            self.raised_at = Some(now);
+        }
+    }
+
+    /// Raises a limit that failures have lowered toward [`INITIAL_LIMIT`]. Light traffic would
+    /// otherwise never raise it.
+    fn recover(&mut self, success: Sample, now: Instant) {
+        let Some(overload) = &mut self.overload else {
+            return;
+        };
+
+        let has_backlog = self.reached_at >= Some(success.departed);
+        let requests = match self.last_timeout {
+            _ if now - overload.at >= CEILING_TIME && !has_backlog => f64::INFINITY,
+            Some(timeout) => timeout.requests_in_time(success.bytes, now - success.departed),
+            None => return,
+        };
+        let requests = requests.min(INITIAL_LIMIT.min(self.bounds.initial) as f64);
+        if overload.ceiling < requests {
             overload.ceiling = requests;
             self.limit = self.limit.max(requests);
         }
     }
 
-    /// Records a timeout or a throttle. The event does not lower the limit below `floor`.
-    pub(crate) fn overloaded(&mut self, sample: Sample, floor: usize, now: Instant) {
+    fn overloaded(&mut self, sample: Sample, floor: usize, now: Instant) {
         if self.overload.is_some_and(|last| sample.departed <= last.at) {
             return;
         }
@@ -219,9 +390,7 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Records a transient error other than a timeout or a throttle. A destination may be using
-    /// such errors to shed load.
-    pub(crate) fn failed(&mut self, sample: Sample, floor: usize, now: Instant) {
+    fn failed(&mut self, sample: Sample, floor: usize, now: Instant) {
         if sample.in_flight == 1 {
             self.failed_alone_at = Some(now);
             self.overload.take_if(|last| last.is_presumed);
@@ -240,7 +409,7 @@ impl AdaptiveLimit {
             .failed_alone_at
             .is_some_and(|at| now - at < UNRELATED_TIME);
         let floor = if is_unrelated {
-            self.initial as usize
+            self.bounds.initial
         } else {
             floor
         };
@@ -263,6 +432,12 @@ impl AdaptiveLimit {
             ceiling: (in_flight * 0.75).max(floor),
             is_presumed,
         });
+        let patience = CEILING_TIME.saturating_add(self.bounds.timeout);
+        if self.raised_at.is_some_and(|at| now - at < patience) || self.lasting(now).is_some() {
+            let limit = self.initial().max(in_flight / 2.0);
+            self.suspected.get_or_insert(Ceiling { limit, time: now });
+        }
+
         self.measurement = None;
         self.period = Period::new(now);
         self.set_limit((in_flight / 2.0).max(floor), now);
@@ -283,26 +458,42 @@ impl AdaptiveLimit {
             self.good_limit = self.limit;
         }
 
-        let mut limit = self.limit_for(load, baseline);
+        let least = self.least_for_latency();
+        let mut limit = self.limit_for(load, baseline).max(least);
         let interval = MEASURE_INTERVAL.max(baseline * MEASURE_ROUND_TRIPS);
         // Measure only if queueing may be holding the limit down. Otherwise the lower limit of a
         // measurement would only delay requests.
         let is_held = is_congested || (period.was_limit_reached && limit < self.limit * 2.0);
         if is_light {
             // Under light load a measurement would take too long. Keep some room for bursts.
-            limit = limit.max(self.limit.min(self.initial));
+            limit = limit.max(self.limit.min(self.initial()));
         } else if (is_held && now - self.measured_at >= interval) || limit < self.good_limit * 0.45
         {
             let measurement = Measurement {
                 before: load,
                 previous: load.latency,
+                least,
             };
             return self.measure(measurement, load, now);
         }
 
-        if is_congested || period.was_limit_reached {
-            self.set_limit(limit, now);
+        let has_many_failures =
+            f64::from(period.failures) * ERROR_ODDS > f64::from(period.successes);
+        if self.wary_for > 0 || has_many_failures {
+            limit = limit.min(self.limit.max(self.initial()));
         }
+        if is_congested || period.was_limit_reached {
+            let before = self.limit;
+            self.set_limit(limit, now);
+            self.limit = self.limit.min(before);
+        } else {
+            self.goal = self.limit;
+        }
+    }
+
+    /// A few slow requests look like a queue, and would block a lower limit.
+    fn least_for_latency(&self) -> f64 {
+        self.limit.min(INITIAL_LIMIT as f64)
     }
 
     fn limit_for(&self, load: Load, baseline: Duration) -> f64 {
@@ -327,7 +518,10 @@ impl AdaptiveLimit {
     fn measured(&mut self, measurement: Measurement, load: Load, old: Duration, now: Instant) {
         let is_less = |a: Duration, b: Duration| a.mul_f64(TOLERANCE) < b;
         let has_changed = is_less(load.latency, old) || is_less(old, load.latency);
-        if has_changed && is_less(load.latency, measurement.previous) && self.limit() > 1 {
+        if has_changed
+            && is_less(load.latency, measurement.previous)
+            && self.limit > measurement.least
+        {
             // The latency fell with the limit, and may fall further.
             let measurement = Measurement {
                 previous: load.latency,
@@ -336,19 +530,30 @@ impl AdaptiveLimit {
             return self.measure(measurement, load, now);
         }
 
-        let Measurement { before, .. } = measurement;
+        let Measurement { before, least, .. } = measurement;
         self.baseline = Some(load.latency);
         self.measured_at = now;
 
         let scale = target(load.latency).div_duration_f64(before.latency);
-        self.set_limit((before.in_flight * scale).min(self.good_limit), now);
+        self.set_limit(
+            (before.in_flight * scale).min(self.good_limit).max(least),
+            now,
+        );
         self.good_limit = self.limit;
     }
 
     fn set_limit(&mut self, limit: f64, now: Instant) {
         let overload = self.overload.filter(|last| now - last.at < CEILING_TIME);
-        let ceiling = overload.map_or(MAX_LIMIT, |overload| overload.ceiling);
-        self.limit = limit.min(ceiling).max(self.floor);
+        let max = self.bounds.max.max(self.bounds.initial) as f64;
+        let ceilings = [overload.map(|it| it.ceiling), self.lasting(now), Some(max)];
+        let limit = ceilings.into_iter().flatten().fold(limit, f64::min);
+        self.limit = limit.max(self.floor);
+        self.goal = self.limit;
+    }
+
+    fn lasting(&self, now: Instant) -> Option<f64> {
+        let ceiling = self.lasting.filter(|it| now < it.time);
+        ceiling.map(|it| it.limit)
     }
 }
 

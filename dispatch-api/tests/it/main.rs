@@ -9,6 +9,7 @@ mod built;
 mod consumer;
 mod consumer_sdk;
 mod dispatcher;
+mod endpoints;
 mod handles;
 mod intercept;
 mod link_time;

@@ -12,7 +12,7 @@ use dispatch_api::dispatch::{
 };
 use dispatch_api::message::{EnvelopeId, HeaderForwarding};
 use dispatch_api::plugin::{
-    BuiltSink, Capacity, Clock, DrainReport, Guarantees, HostServices, InFlight, Ordering,
+    BuiltSink, Capacity, Clock, DrainReport, Guarantees, HostServices, InFlight, Ordering, SinkCore,
 };
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
@@ -160,6 +160,34 @@ pub(crate) fn built(name: &str, sink: &Arc<Scripted>) -> BuiltSink {
 
 pub(crate) fn built_from(name: &str, sink: Arc<dyn Sink>) -> BuiltSink {
     crate::built::built(sink, &json!(name), "")
+}
+
+/// Gives the sink the limits of these services, as if it had been built with them.
+pub(crate) fn declaring(sink: Arc<dyn Sink>, services: &HostServices) -> Arc<dyn Sink> {
+    Arc::new(WithCore(sink, SinkCore::new(services)))
+}
+
+/// Services that allow this many open files, whatever the limit of this process is.
+pub(crate) fn with_files(files: usize) -> HostServices {
+    HostServices::new().with_file_limit(NonZeroUsize::new(files).unwrap())
+}
+
+#[derive(Debug)]
+struct WithCore(Arc<dyn Sink>, SinkCore);
+
+#[async_trait]
+impl Sink for WithCore {
+    async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> SinkResult {
+        self.0.deliver(envelope, ctx).await
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        self.1.declare(self.0.guarantees())
+    }
+
+    async fn drain(&self, deadline: Instant) -> DrainReport {
+        self.0.drain(deadline).await
+    }
 }
 
 pub(crate) fn table(sinks: impl IntoIterator<Item = NamedSink>) -> RouteTable {

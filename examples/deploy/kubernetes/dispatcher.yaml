@@ -40,7 +40,6 @@ data:
     [sinks.main]
     kind = "sqs"
     queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks"
-    concurrency = "auto"
 ---
 # Bind this account to an AWS role with the policy in docs/aws.md.
 apiVersion: v1

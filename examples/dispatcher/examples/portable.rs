@@ -54,7 +54,7 @@ async fn send_order(sender: &Sender, number: usize) -> Result<Receipt, SinkError
 }
 
 pub(crate) async fn run(config: &str, moves: &[String]) -> Result<()> {
-    let (registry, services) = (Registry::linked()?, HostServices::for_application());
+    let (registry, services) = (Registry::linked()?, HostServices::new());
     let (redact, mut sinks) = (Arc::new(Redact), BTreeMap::new());
     for (name, table) in toml::from_str::<toml::Table>(config)? {
         let sink = NamedSink::from_table(name.as_str(), &table, &registry, &services);

@@ -50,7 +50,7 @@ struct App {
 
 impl App {
     fn new(config: Config) -> Result<Self> {
-        let services = HostServices::for_application();
+        let services = HostServices::new();
         let routing = Routing::new(config, services.clone())?;
         let routes = Arc::clone(&routing.routes);
         let sender = Sender::for_routes(routes, SOURCE).timeout(REQUEST_TIMEOUT);

@@ -52,7 +52,7 @@ fn a_url_and_a_region_are_enough_and_everything_else_has_its_default() {
         pool_idle_timeout,
         ..
     } = &connection.http;
-    assert_eq!((proxy, *pool_max_idle_per_host), (&None, 64));
+    assert_eq!((proxy, *pool_max_idle_per_host), (&None, 1_024));
     assert_eq!(*pool_idle_timeout, Duration::from_secs(20));
 }
 

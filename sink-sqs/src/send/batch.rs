@@ -75,7 +75,8 @@ impl SharedBatcher {
 
     /// Queues the message, and waits for its result.
     ///
-    /// `eager` counts the deliveries of a sink that does not linger while it is idle.
+    /// `eager` counts the sink's deliveries, if the message must not linger while there are too few
+    /// of them to fill a batch.
     pub(super) fn submit<'a>(
         &'a self,
         entry: BatchEntry<EncodedMessage>,
@@ -107,7 +108,9 @@ impl SharedBatcher {
 
     /// A delivery that is counted but not queued has just been answered. Its caller may send again.
     fn are_all_queued(&self, deliveries: &InFlight) -> bool {
-        self.queue.batcher.load() == (deliveries.count() as usize, 0)
+        let (entries, requests) = self.queue.batcher.load();
+        let keeps_quota = requests == 0 || self.settings.partial_interval.is_zero();
+        entries == deliveries.count() as usize && keeps_quota
     }
 
     /// Registers this sink's settings with the batcher. Only the first call has an effect.
@@ -159,7 +162,12 @@ impl QueueBatcher {
         }
         self.batcher.reconfigure(settings);
 
-        if own.is_some_and(|own| in_use.values().any(|other| *other != own)) {
+        // The timeout is no batch option.
+        let differs = |own: BatchSettings, mut other: BatchSettings| {
+            other.timeout = own.timeout;
+            other != own
+        };
+        if own.is_some_and(|own| in_use.values().any(|other| differs(own, *other))) {
             tracing::warn!(
                 queue = self.name,
                 ?settings,

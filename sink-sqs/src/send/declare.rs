@@ -47,7 +47,9 @@ impl SqsSink {
         if self.services.claim_check().is_some() && self.config.queue.is_fifo() && self.is_wrapped()
         {
             let fitting = batch.queue_max_bytes / self.largest_message();
-            batch.queue_max_entries = batch.queue_max_entries.min(fitting);
+            if let Some(awaited) = &mut batch.awaited {
+                awaited.queue_max_entries = awaited.queue_max_entries.min(fitting);
+            }
         }
         batch.capacity()
     }

@@ -17,8 +17,8 @@ use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::time::Instant;
 use tracing::Span;
 
+use super::SqsSink;
 use super::message::{EncodedMessage, group_id, with_fields};
-use super::{Purpose, SqsSink};
 
 #[async_trait]
 impl Sink for SqsSink {
@@ -76,9 +76,9 @@ impl Sink for SqsSink {
     }
 }
 
-/// An application's backoff after a throttle stops growing at this attempt, just below a sender's
-/// own maximum.
-const APPLICATION_BACKOFF_STEPS: NonZeroU32 = NonZeroU32::new(4).expect("4 is not zero");
+/// If a caller waits, the backoff after a throttle stops growing at this attempt, just below a
+/// sender's own maximum.
+const AWAITED_BACKOFF_STEPS: NonZeroU32 = NonZeroU32::new(4).expect("4 is not zero");
 
 impl SqsSink {
     /// Encodes the message, and sends it in a batch or in a request of its own.
@@ -103,7 +103,8 @@ impl SqsSink {
             }
 
             let entry = self.entry(message, group, envelope, &ctx);
-            batcher.submit(entry, self.is_eager.then(|| self.core.in_flight()))
+            let is_eager = self.config.is_eager && ctx.is_awaited() && !ctx.is_direct();
+            batcher.submit(entry, is_eager.then(|| self.core.in_flight()))
         };
         submitted.await
     }
@@ -140,13 +141,13 @@ impl SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<(EncodedMessage, Option<String>), SinkError> {
-        let attempt = match self.purpose {
-            Purpose::Webhooks => ctx.attempt_number(),
-            Purpose::Application => ctx.attempt_number().min(APPLICATION_BACKOFF_STEPS),
+        let attempt = match ctx.is_awaited() {
+            false => ctx.attempt_number(),
+            true => ctx.attempt_number().min(AWAITED_BACKOFF_STEPS),
         };
         with_fields(&self.config, envelope, ctx, |fields| {
             let mut message = EncodedMessage::new(&fields, attempt, &self.sending);
-            message.shares_jitter = self.purpose == Purpose::Application;
+            message.shares_jitter = ctx.is_awaited();
             message.is_plain = self.config.is_plain;
             // On a standard queue, a message group affects fairness but not order.
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());

@@ -1,17 +1,18 @@
-//! A sink that is built by name, with and without `HostServices::for_application`.
+//! A sink that is built by name, and the limits that its deliveries select.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::Sender;
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
+use dispatch_api::{DeliveryContext, Sender};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Fault, SqsServer};
 use tokio::time::{Instant, timeout};
 
-use crate::bench::{FIFO_QUEUE, QUEUE, envelope, numbered};
+use crate::bench::{envelope, numbered};
 use crate::clock::runtime_that_skips_idle_time;
 
 /// The queue of the tenant of `envelope` and `numbered`, and a template for its name.
@@ -52,39 +53,22 @@ async fn requests_in_flight(server: &SqsServer, sender: &Sender) -> usize {
     server.requests().len()
 }
 
-#[tokio::test]
-async fn the_setting_does_not_change_a_request() {
-    let server = server().await;
-    for (queue, fifo) in [(QUEUE, None), (FIFO_QUEUE, Some(("FifoQueue", "true")))] {
-        let url = server.create_queue(queue, fifo).await.unwrap();
-        for options in [json!({}), json!({"format": "raw"})] {
-            server.clear_requests();
-            for services in [HostServices::new(), HostServices::for_application()] {
-                let sender = sender(sink(&url, options.clone(), &services));
-                sender.send(envelope()).await.unwrap();
-            }
-
-            let requests = server.requests();
-            assert_eq!(requests.len(), 2);
-            assert_eq!(requests[0].json(), requests[1].json());
-        }
-    }
-}
-
 #[test]
-fn the_setting_changes_only_the_limits_that_are_not_explicit() {
-    let application = HostServices::for_application;
-    let limited = || application().with_sink_concurrency(8.try_into().unwrap());
+fn a_sender_has_the_limits_for_callers_that_wait_unless_they_are_explicit() {
+    let default = HostServices::new;
+    let limited = || default().with_sink_concurrency(8.try_into().unwrap());
     // The services and the options, and whether a lone send waits, and the requests in flight.
     let rows = [
-        (HostServices::new(), json!({}), (true, 8)),
-        (application(), json!({}), (false, 20)),
-        (application(), json!({"batch_max_entries": 1}), (false, 128)),
-        (application(), json!({"batch_linger_ms": 20}), (true, 20)),
-        (application(), json!({"concurrency": 8}), (false, 8)),
-        (application(), json!({"batch_max_inflight": 3}), (false, 3)),
+        (default(), json!({}), (false, 20)),
+        (HostServices::for_application(), json!({}), (false, 20)),
+        (default(), json!({"batch_max_entries": 1}), (false, 128)),
+        (default(), json!({"batch_linger_ms": 20}), (true, 20)),
+        (default(), json!({"concurrency": 8}), (false, 8)),
+        (default(), json!({"batch_max_inflight": 3}), (false, 3)),
+        (default(), json!({"batch_queue_max": 50}), (false, 5)),
+        (default(), json!({"batch_queue_tenant_max": 40}), (false, 4)),
         (
-            application().with_adaptive_concurrency(false),
+            default().with_adaptive_concurrency(false),
             json!({}),
             (false, 8),
         ),
@@ -110,10 +94,36 @@ fn the_setting_changes_only_the_limits_that_are_not_explicit() {
 }
 
 #[test]
+fn a_background_delivery_lingers_at_an_idle_sink_and_starts_with_8_requests() {
+    runtime_that_skips_idle_time().block_on(async {
+        let server = server().await;
+        let sink = sink(
+            &server.queue_url(QUEUE_NAMES[0]),
+            json!({}),
+            &HostServices::new(),
+        );
+        let ctx = DeliveryContext::attempt(NonZeroU32::MIN);
+
+        let began = Instant::now();
+        sink.deliver(&envelope(), &ctx).await.unwrap();
+        assert!(began.elapsed() >= Duration::from_millis(20));
+
+        server.clear_requests();
+        server.fault(None, Fault::silence().always());
+        let hooks = Vec::from_iter((0..200).map(numbered));
+        let deliveries = join_all(hooks.iter().map(|hook| sink.deliver(hook, &ctx)));
+        timeout(Duration::from_millis(500), deliveries)
+            .await
+            .unwrap_err();
+        assert_eq!(server.requests().len(), 8);
+    });
+}
+
+#[test]
 fn a_reload_applies_an_explicit_limit_that_equals_the_hosts_default() {
     for name in QUEUE_NAMES {
         runtime_that_skips_idle_time().block_on(async {
-            let (server, services) = (server().await, HostServices::for_application());
+            let (server, services) = (server().await, HostServices::new());
             let load = |options| table(sink(&server.queue_url(name), options, &services));
             let routes = Arc::new(TenantRoutes::new(load(json!({}))));
 

@@ -42,7 +42,7 @@ impl Host {
         let routes = Arc::new(TenantRoutes::new(table));
         Self {
             server: server.start().await.unwrap(),
-            services: HostServices::for_application().with_seed(SEED),
+            services: HostServices::new().with_seed(SEED),
             sender: Sender::for_routes(Arc::clone(&routes), "shop"),
             routes,
         }

@@ -51,7 +51,7 @@ impl Endpoint {
 }
 
 fn services_with(file_limit: usize) -> HostServices {
-    HostServices::for_application().with_file_limit(NonZeroUsize::new(file_limit).unwrap())
+    HostServices::new().with_file_limit(NonZeroUsize::new(file_limit).unwrap())
 }
 
 #[tokio::test]

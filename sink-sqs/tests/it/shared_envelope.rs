@@ -43,7 +43,7 @@ enum Target {
 impl Target {
     /// Returns a sender, and the number of its sinks.
     fn sender(self, url: &str) -> (Sender, usize) {
-        let services = HostServices::for_application();
+        let services = HostServices::new();
         let by_name = |table| by_name::sink(url, table, &services);
 
         match self {

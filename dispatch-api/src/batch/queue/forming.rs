@@ -41,6 +41,7 @@ impl<T> Queue<T> {
             let waiting = self.take_head(&key);
             let Some(entry) = filter(waiting.entry) else {
                 self.settle(&tenant, size);
+                self.awaited -= usize::from(waiting.is_awaited);
                 if !reserved.lanes.contains(&key) {
                     self.forget_if_empty(&key);
                 }
@@ -52,6 +53,10 @@ impl<T> Queue<T> {
             oldest = Some(oldest.map_or(waiting.admitted_at, |at| at.min(waiting.admitted_at)));
             entries.push(entry);
             reserved.tenants.push(waiting.tenant);
+            reserved.awaited += usize::from(waiting.is_awaited);
+            if let (LaneKey::Ordered(_), Some(lane)) = (&key, self.lanes.get_mut(&key)) {
+                lane.sent += 1;
+            }
 
             if matches!(key, LaneKey::Ordered(_)) && self.has_head_of(&key, &tenant) {
                 unfinished = Some((Arc::clone(&tenant), key.clone()));
@@ -97,6 +102,7 @@ impl<T> Queue<T> {
             reserved: Reserved {
                 lanes: vec![key],
                 tenants: vec![waiting.tenant],
+                awaited: usize::from(waiting.is_awaited),
                 bytes: waiting.bytes,
                 in_flight: self.requests,
                 is_direct: true,

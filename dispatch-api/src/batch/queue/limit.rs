@@ -5,16 +5,30 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Queue, Reserved};
-use crate::batch::feedback::{Feedback, LastTimeout};
+use crate::batch::feedback::Feedback;
 use crate::contract::departure::BatchLimit;
-use crate::support::adaptive::{INITIAL_LIMIT, Sample};
+use crate::support::adaptive::{AdaptiveLimit, Bounds, INITIAL_LIMIT, MAX_LIMIT, Sample, Signal};
 
 /// The concurrency limit is reported as reached for this long after a full batch had to wait.
 const LIMIT_MEMORY: Duration = Duration::from_secs(1);
 
 impl<T> Queue<T> {
-    pub(super) fn initial_limit(&self) -> usize {
-        self.settings.max_inflight.get().max(INITIAL_LIMIT)
+    /// Starts the adaptive limit again if its settings have changed, or a sender has arrived.
+    pub(super) fn configure_limit(&mut self, now: Instant) {
+        let settings = &self.settings;
+        let initial = match self.has_served_sender {
+            true => settings.for_senders().initial_inflight,
+            false => settings.max_inflight,
+        };
+        let bounds = settings.adaptive_inflight.then(|| Bounds {
+            initial: initial.get().clamp(INITIAL_LIMIT, MAX_LIMIT),
+            max: settings.max_adaptive_inflight,
+            timeout: settings.timeout,
+        });
+
+        if bounds != self.adaptive.as_ref().map(AdaptiveLimit::bounds) {
+            self.adaptive = bounds.map(|bounds| AdaptiveLimit::new(bounds, now));
+        }
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -34,50 +48,35 @@ impl<T> Queue<T> {
         }
     }
 
-    pub(super) fn free_slot(&mut self, reserved: &Reserved, feedback: Feedback, now: Instant) {
+    pub(super) fn free_slot(
+        &mut self,
+        reserved: &Reserved,
+        feedback: Option<Feedback>,
+        now: Instant,
+    ) {
         let is_limit_reached = self.requests >= self.limit() && self.is_full();
         if is_limit_reached {
             self.limit_reached_at = Some(now);
         }
 
-        let (initial, has_backlog, bytes) = (self.initial_limit(), self.is_full(), reserved.bytes);
-        if let Some(adaptive) = &mut self.adaptive {
+        if let (Some(adaptive), Some(feedback)) = (&mut self.adaptive, feedback) {
             if is_limit_reached {
-                adaptive.reached();
+                adaptive.reached(self.requests, now);
             }
 
-            let sample = |departed| Sample {
-                departed,
+            let sample = Sample {
+                departed: feedback.departed,
                 in_flight: reserved.in_flight,
+                bytes: reserved.bytes,
             };
-            match feedback {
-                Feedback::Succeeded { departed } => {
-                    if let Some(timeout) = self.last_timeout {
-                        adaptive.recover(match timeout.is_past(now) && !has_backlog {
-                            true => f64::INFINITY,
-                            false => timeout.requests_in_time(bytes, now - departed),
-                        });
-                    }
-                    adaptive.succeeded(sample(departed), now);
-                }
+            let floor = match feedback.signal {
                 // A slow uplink may carry only one request within the timeout.
-                Feedback::TimedOut { departed } => {
-                    let at = now;
-                    self.last_timeout = Some(LastTimeout {
-                        departed,
-                        at,
-                        bytes,
-                    });
-                    adaptive.overloaded(sample(departed), 1, now);
-                }
-                // Light traffic never raises the limit, so the limit must not fall so low that one
-                // slow request blocks the others.
-                Feedback::Throttled { departed } => {
-                    adaptive.overloaded(sample(departed), INITIAL_LIMIT, now);
-                }
-                Feedback::Failed { departed } => adaptive.failed(sample(departed), initial, now),
-                Feedback::Nothing => {}
-            }
+                Signal::Succeeded | Signal::TimedOut => 1,
+                // The limit must not fall so low that one slow request blocks the others.
+                Signal::Throttled => INITIAL_LIMIT,
+                Signal::Failed => adaptive.bounds().initial,
+            };
+            adaptive.record(sample, feedback.signal, floor, now);
         }
 
         self.requests -= 1;
@@ -96,13 +95,14 @@ mod tests {
         bytes: usize,
         departed: Instant,
         millis: u64,
-        feedback: Feedback,
+        signal: Signal,
     ) {
         let arrival = Arrival {
             tenant: "".into(),
             ordering_key: None,
             bytes,
             is_direct: false,
+            is_awaited: false,
             entry: (),
         };
         queue.admit(arrival, departed).unwrap();
@@ -110,7 +110,7 @@ mod tests {
         if let Next::Send(batch) = queue.next(departed, Some) {
             queue.answered(
                 batch.reserved,
-                feedback,
+                Some(Feedback { signal, departed }),
                 departed + Duration::from_millis(millis),
             );
         }
@@ -130,24 +130,12 @@ mod tests {
             });
             let start = Instant::now();
             for departed in [start, start + Duration::from_secs(5)] {
-                request(
-                    &mut queue,
-                    100_000,
-                    departed,
-                    5_000,
-                    Feedback::TimedOut { departed },
-                );
+                request(&mut queue, 100_000, departed, 5_000, Signal::TimedOut);
             }
             assert_eq!(queue.limit(), 1);
 
             let departed = start + Duration::from_secs(second);
-            request(
-                &mut queue,
-                bytes,
-                departed,
-                millis,
-                Feedback::Succeeded { departed },
-            );
+            request(&mut queue, bytes, departed, millis, Signal::Succeeded);
             assert_eq!(queue.limit(), limit, "{bytes} bytes in {millis} ms");
         }
     }

@@ -43,6 +43,16 @@ impl<T> Queue<T> {
         }
     }
 
+    pub(super) fn unlock(&mut self, key: &LaneKey) {
+        if let Some(lane) = self.lanes.get_mut(key) {
+            lane.locked = false;
+            self.ready.entries += lane.waiting.len();
+            self.ready.bytes += lane.bytes;
+            self.list(key);
+            self.forget_if_empty(key);
+        }
+    }
+
     /// Lists a lane by its head, if it has one and is not locked.
     pub(super) fn list(&mut self, key: &LaneKey) {
         let Some(lane) = self.lanes.get(key).filter(|lane| !lane.locked) else {
@@ -143,9 +153,10 @@ mod tests {
                 ordering_key: None,
                 bytes: 1,
                 is_direct: false,
+                is_awaited: false,
                 entry: number,
             };
-            let id = queue.admit(arrival, now).expect("there is room");
+            let id = queue.admit(arrival, now).expect("there is room").id;
             assert_eq!(queue.cancel(&id), Some(number));
             assert!(queue.turns.len() <= MAX_STALE_TURNS + 1, "{number}");
             assert_eq!(queue.in_turns.len(), queue.turns.len());

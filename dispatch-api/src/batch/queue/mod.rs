@@ -6,6 +6,7 @@
 //! flight. An entry is *unanswered* from its admission until it has a result.
 
 mod forming;
+mod gathering;
 mod limit;
 mod listing;
 
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use tokio::time::Instant;
 
-use super::feedback::{Feedback, LastTimeout};
+use self::gathering::{Gathering, GatheringId};
+use super::feedback::Feedback;
 use super::settings::{BatchSettings, FlushReason, QueueFull};
 use crate::contract::departure::BatchLimit;
 use crate::support::adaptive::AdaptiveLimit;
@@ -33,6 +35,8 @@ pub(super) struct Arrival<T> {
     pub(super) bytes: usize,
     /// A direct entry is sent alone, and waits only for the earlier entries of its ordering key.
     pub(super) is_direct: bool,
+    /// A sender's caller waits for the entry.
+    pub(super) is_awaited: bool,
     pub(super) entry: T,
 }
 
@@ -47,6 +51,12 @@ impl EntryId {
     pub(super) fn number(&self) -> u64 {
         self.number
     }
+}
+
+pub(super) struct Admitted {
+    pub(super) id: EntryId,
+    /// Whether the entry starts a linger time or completes a batch.
+    pub(super) wakes_worker: bool,
 }
 
 /// The entries of one request, in the order in which they are sent.
@@ -66,6 +76,8 @@ pub(super) struct Batch<T> {
 pub(super) struct Reserved {
     lanes: Vec<LaneKey>,
     tenants: Vec<Arc<str>>,
+    /// The number of its entries that callers wait for.
+    awaited: usize,
     bytes: usize,
     /// The number of requests in flight when this one was sent, including itself.
     in_flight: usize,
@@ -101,8 +113,12 @@ enum LaneKey {
 struct EntryLane<T> {
     waiting: VecDeque<Waiting<T>>,
     bytes: usize,
-    /// A request with entries of this lane is in flight, so no other entry of it may be sent.
+    /// A request with entries of this lane is in flight, or the lane is gathering, so no other entry
+    /// of it may be sent.
     locked: bool,
+    /// The number of its entries in that request.
+    sent: usize,
+    gathering: Option<Gathering>,
     /// When a request with its entries last succeeded.
     succeeded_at: Option<Instant>,
 }
@@ -114,6 +130,7 @@ struct Waiting<T> {
     bytes: usize,
     admitted_at: Instant,
     is_direct: bool,
+    is_awaited: bool,
     entry: T,
 }
 
@@ -148,12 +165,18 @@ pub(super) struct Queue<T> {
     /// The admitted entries that have no result yet.
     unanswered: Load,
     unanswered_by_tenant: Map<Arc<str>, usize>,
+    /// The number of unanswered entries that callers wait for.
+    awaited: usize,
+    /// Whether the queue has ever had such an entry.
+    has_served_sender: bool,
+    /// The lanes that are gathering, by the end of their wait.
+    gathering: BTreeMap<GatheringId, LaneKey>,
+    gatherings: u64,
     requests: usize,
     adaptive: Option<AdaptiveLimit>,
     /// When a full batch last had to wait for a request to end.
     limit_reached_at: Option<Instant>,
     last_batch_at: Option<Instant>,
-    last_timeout: Option<LastTimeout>,
     next_number: u64,
     /// Entries whose admission number is below this value are sent without waiting for the linger
     /// time.
@@ -173,11 +196,14 @@ impl<T> Queue<T> {
             ready: Load::default(),
             unanswered: Load::default(),
             unanswered_by_tenant: Map::default(),
+            awaited: 0,
+            has_served_sender: false,
+            gathering: BTreeMap::new(),
+            gatherings: 0,
             requests: 0,
             adaptive: None,
             limit_reached_at: None,
             last_batch_at: None,
-            last_timeout: None,
             next_number: 0,
             flush_below: 0,
         }
@@ -189,33 +215,24 @@ impl<T> Queue<T> {
         &mut self,
         arrival: Arrival<T>,
         now: Instant,
-    ) -> Result<EntryId, QueueFull> {
+    ) -> Result<Admitted, QueueFull> {
         let Arrival {
             tenant,
             ordering_key,
             bytes,
             is_direct,
+            is_awaited,
             entry,
         } = arrival;
+        let is_awaited = is_awaited && self.settings.awaited.is_some();
 
         let of_tenant = self.unanswered_by_tenant.get(&tenant).copied().unwrap_or(0);
         if self.unanswered.entries > 0 && !is_direct {
-            let settings = &self.settings;
-            if self.unanswered.entries >= settings.queue_max_entries {
-                return Err(QueueFull::Entries);
-            }
-            if of_tenant >= settings.queue_max_tenant_entries {
-                return Err(QueueFull::TenantEntries);
-            }
-            if bytes
-                > settings
-                    .queue_max_bytes
-                    .saturating_sub(self.unanswered.bytes)
-            {
-                return Err(QueueFull::Bytes);
-            }
+            self.check_room(of_tenant, bytes, is_awaited)?;
         }
 
+        self.awaited += usize::from(is_awaited);
+        self.has_served_sender |= is_awaited;
         self.unanswered.entries += 1;
         self.unanswered.bytes += bytes;
         self.unanswered_by_tenant
@@ -232,6 +249,8 @@ impl<T> Queue<T> {
             waiting: VecDeque::new(),
             bytes: 0,
             locked: false,
+            sent: 0,
+            gathering: None,
             succeeded_at: None,
         });
 
@@ -246,6 +265,7 @@ impl<T> Queue<T> {
             bytes,
             admitted_at: now,
             is_direct,
+            is_awaited,
             entry,
         });
 
@@ -258,13 +278,45 @@ impl<T> Queue<T> {
             }
         }
 
-        Ok(EntryId { lane: key, number })
+        let has_gathered = locked && self.end_gathering_if_complete(&key);
+        let may_be_due = has_gathered || (is_awaited && self.awaited == 1);
+        let wakes_worker = self.requests < self.limit()
+            && (may_be_due || self.ready.entries == 1 || self.is_full());
+        Ok(Admitted {
+            id: EntryId { lane: key, number },
+            wakes_worker,
+        })
     }
 
-    /// Whether the worker must be woken for the entry that was just admitted, because that entry
-    /// starts a linger time or fills a batch.
-    pub(super) fn should_wake_worker(&self) -> bool {
-        self.requests < self.limit() && (self.ready.entries == 1 || self.is_full())
+    /// `of_tenant` is the number of unanswered entries of the new entry's tenant.
+    fn check_room(
+        &self,
+        of_tenant: usize,
+        bytes: usize,
+        is_awaited: bool,
+    ) -> Result<(), QueueFull> {
+        let (settings, for_senders) = (&self.settings, self.settings.for_senders());
+        // A sender's backlog must not keep a dispatcher's other tenants out.
+        let is_full = self.unanswered.entries >= for_senders.queue_max_entries
+            || !is_awaited && self.unanswered.entries - self.awaited >= settings.queue_max_entries;
+        let tenant_max = match is_awaited {
+            true => for_senders.queue_max_tenant_entries,
+            false => settings.queue_max_tenant_entries,
+        };
+
+        if is_full {
+            Err(QueueFull::Entries)
+        } else if of_tenant >= tenant_max {
+            Err(QueueFull::TenantEntries)
+        } else if bytes
+            > settings
+                .queue_max_bytes
+                .saturating_sub(self.unanswered.bytes)
+        {
+            Err(QueueFull::Bytes)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the later of two times: when the waiting entry was admitted, and when a request of
@@ -305,6 +357,7 @@ impl<T> Queue<T> {
 
         self.forget_if_empty(&id.lane);
         self.settle(&waiting.tenant, waiting.bytes);
+        self.awaited -= usize::from(waiting.is_awaited);
         self.prune_turns();
         Some(waiting.entry)
     }
@@ -315,11 +368,15 @@ impl<T> Queue<T> {
     /// batch. If `filter` returns `None`, it must give the entry its result, and the batch takes
     /// another entry instead. A batch can thus be empty.
     pub(super) fn next(&mut self, now: Instant, filter: impl Fn(T) -> Option<T>) -> Next<T> {
-        if self.settings.adaptive_inflight != self.adaptive.is_some() {
-            let is_adaptive = self.settings.adaptive_inflight;
-            self.adaptive = is_adaptive.then(|| AdaptiveLimit::new(self.initial_limit(), now));
+        self.configure_limit(now);
+        let gathered_at = self.end_gatherings(now);
+        match self.next_batch(now, filter) {
+            Next::Wait(due) => Next::Wait(due.into_iter().chain(gathered_at).min()),
+            send @ Next::Send(_) => send,
         }
+    }
 
+    fn next_batch(&mut self, now: Instant, filter: impl Fn(T) -> Option<T>) -> Next<T> {
         // A direct request takes no request slot, so it is sent even at the limit.
         if let Some((_, key)) = self.direct_heads.pop_first() {
             return Next::Send(self.form_direct(key, now));
@@ -333,7 +390,11 @@ impl<T> Queue<T> {
         };
 
         let oldest = self.head(key).admitted_at;
-        let mut due = oldest + self.settings.linger;
+        let mut due = oldest
+            + match self.awaited {
+                0 => self.settings.linger,
+                _ => self.settings.for_senders().linger,
+            };
         if let Some(last) = self.last_batch_at.filter(|_| self.requests > 0) {
             due = due.max(last + self.settings.partial_interval);
         }
@@ -356,24 +417,29 @@ impl<T> Queue<T> {
     }
 
     /// Releases the reservation of a finished request.
-    pub(super) fn answered(&mut self, reserved: Reserved, feedback: Feedback, now: Instant) {
+    pub(super) fn answered(
+        &mut self,
+        reserved: Reserved,
+        feedback: Option<Feedback>,
+        now: Instant,
+    ) {
         if !reserved.is_direct {
             self.free_slot(&reserved, feedback, now);
         }
 
+        let success = feedback.filter(Feedback::is_success);
         for key in reserved.lanes {
             if let Some(lane) = self.lanes.get_mut(&key) {
-                lane.locked = false;
-                if matches!(feedback, Feedback::Succeeded { .. }) {
-                    lane.succeeded_at = Some(now);
+                lane.succeeded_at = success.map(|_| now).or(lane.succeeded_at);
+                let sent = std::mem::take(&mut lane.sent);
+                match success.filter(|_| reserved.awaited > 0) {
+                    Some(success) => self.gather(key, sent, now - success.departed, now),
+                    None => self.unlock(&key),
                 }
-                self.ready.entries += lane.waiting.len();
-                self.ready.bytes += lane.bytes;
-                self.list(&key);
-                self.forget_if_empty(&key);
             }
         }
 
+        self.awaited -= reserved.awaited;
         self.unanswered.bytes -= reserved.bytes;
         for tenant in reserved.tenants {
             self.settle(&tenant, 0);

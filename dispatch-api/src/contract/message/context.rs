@@ -62,6 +62,7 @@ pub struct DeliveryContext {
     pub(super) sink_mark: Option<Fingerprint>,
     deadline: Option<Instant>,
     direct: bool,
+    pub(crate) is_awaited: bool,
     ordering_key: Option<Arc<str>>,
     /// The message has no event type, ordering key or trace attributes.
     pub(super) omits_labels: bool,
@@ -90,6 +91,7 @@ impl DeliveryContext {
             sink_mark: None,
             deadline: None,
             direct: false,
+            is_awaited: false,
             ordering_key: None,
             omits_labels: false,
             departure: None,
@@ -105,6 +107,7 @@ impl DeliveryContext {
     pub fn direct() -> Self {
         Self {
             direct: true,
+            is_awaited: true,
             ..Self::attempt(NonZeroU32::MIN)
         }
     }
@@ -451,6 +454,13 @@ impl DeliveryContext {
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.direct
+    }
+
+    /// Whether a caller waits for the result, as with a [`Sender`](crate::Sender) or a
+    /// [direct](Self::direct) delivery. A sink should then prefer a low latency to few requests.
+    #[must_use]
+    pub fn is_awaited(&self) -> bool {
+        self.is_awaited
     }
 }
 

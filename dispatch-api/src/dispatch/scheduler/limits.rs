@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::contract::departure::BatchLimit;
 use crate::dispatch::report::Limit;
 use crate::routes::RateLimit;
-use crate::support::adaptive::{AdaptiveLimit, INITIAL_LIMIT};
+use crate::support::adaptive::{AdaptiveLimit, Bounds, MAX_LIMIT};
 
 /// The time constant of the moving average in `Limiter::waiting_share`.
 const WAITING_TIME_CONSTANT: Duration = Duration::from_secs(3);
@@ -17,7 +17,9 @@ const WAITING_TIME_CONSTANT: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dispatch) enum Concurrency {
     Fixed(usize),
-    Adaptive,
+    Adaptive {
+        initial: usize,
+    },
     /// The sink limits itself.
     Unlimited,
 }
@@ -29,6 +31,20 @@ pub(in crate::dispatch) struct Limits {
     pub(in crate::dispatch) rate: Option<RateLimit>,
     /// The longest time that a request can take.
     pub(in crate::dispatch) timeout: Duration,
+}
+
+impl Limits {
+    /// The limit on claims keeps the requests of all sinks within the limit of open files.
+    fn bounds(self) -> Option<Bounds> {
+        let Concurrency::Adaptive { initial } = self.concurrency else {
+            return None;
+        };
+        Some(Bounds {
+            initial,
+            max: MAX_LIMIT,
+            timeout: self.timeout,
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -72,9 +88,9 @@ impl Limiter {
         if limits.rate != self.limits.rate {
             self.bucket_full_at = now;
         }
-        if limits.concurrency != self.limits.concurrency {
-            let is_adaptive = limits.concurrency == Concurrency::Adaptive;
-            self.adaptive = is_adaptive.then(|| Box::new(AdaptiveLimit::new(INITIAL_LIMIT, now)));
+        let bounds = limits.bounds();
+        if bounds != self.limits.bounds() {
+            self.adaptive = bounds.map(|bounds| Box::new(AdaptiveLimit::new(bounds, now)));
         }
         self.limits = limits;
     }
@@ -83,7 +99,7 @@ impl Limiter {
     pub(super) fn restart(&mut self, now: Instant) {
         self.batches = None;
         if let Some(adaptive) = &mut self.adaptive {
-            **adaptive = AdaptiveLimit::new(INITIAL_LIMIT, now);
+            **adaptive = AdaptiveLimit::new(adaptive.bounds(), now);
         }
     }
 
@@ -91,7 +107,9 @@ impl Limiter {
     pub(super) fn slots(&self) -> Option<usize> {
         match self.limits.concurrency {
             Concurrency::Fixed(slots) => Some(slots),
-            Concurrency::Adaptive | Concurrency::Unlimited => Some(self.adaptive.as_ref()?.limit()),
+            Concurrency::Adaptive { .. } | Concurrency::Unlimited => {
+                Some(self.adaptive.as_ref()?.limit())
+            }
         }
     }
 
@@ -99,6 +117,11 @@ impl Limiter {
     /// enforces it.
     pub(super) fn concurrency(&self) -> Option<usize> {
         self.slots().or(self.batches.map(|batches| batches.limit))
+    }
+
+    /// The value at which the adaptive limit starts, if there is one.
+    pub(super) fn initial(&self) -> Option<usize> {
+        Some(self.adaptive.as_ref()?.bounds().initial)
     }
 
     pub(super) fn is_adaptive(&self) -> bool {

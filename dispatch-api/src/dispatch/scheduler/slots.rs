@@ -151,6 +151,10 @@ impl Slots {
         self.running() - self.queue(Class::Fast).running
     }
 
+    pub(super) fn running_slow(&self) -> usize {
+        self.queue(Class::Slow).running + self.queue(Class::Hanging).running
+    }
+
     /// Returns the order in which the classes are offered a free slot. The class whose next lane
     /// has waited longest comes first.
     ///

@@ -1,6 +1,7 @@
 //! The limits, retries and errors of a `Sender`, on a paused clock.
 
 mod interceptors;
+mod limits;
 mod load;
 mod order;
 mod polling;
@@ -9,6 +10,7 @@ mod rescue;
 mod routed;
 mod waves;
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +28,7 @@ use crate::built::built;
 use crate::support::{
     SECOND, Scripted, SinkResult, access_denied, busy, hook, named, stored, table,
 };
+use crate::test_size::first_or_all;
 
 fn sender(sink: &Arc<Scripted>) -> Sender {
     Sender::from(Arc::<Scripted>::clone(sink) as Arc<dyn Sink>)
@@ -112,28 +115,32 @@ async fn a_sink_that_ignores_the_deadline_does_not_extend_the_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_ends_every_send_by_the_timeout_with_a_bounded_number_of_attempts() {
-    let sink = Scripted::self_limited(Ordering::None, |_| (Duration::ZERO, busy()));
-    let (sender, began) = (sender(&sink), Instant::now());
-    let results = join_all((0..5_000).map(|number| sender.send(hook(number, "acme")))).await;
-    assert!((235 * SECOND..=240 * SECOND).contains(&began.elapsed()));
-    assert_eq!(results[0].as_ref().unwrap_err().code(), "Busy");
-    let is_retryable = |it: &SinkResult| it.as_ref().unwrap_err().class() == ErrorClass::Transient;
-    assert!(results.iter().all(is_retryable));
-    let early = sink
-        .calls()
-        .iter()
-        .filter(|it| it.at < 200 * SECOND)
-        .map(|it| it.number)
-        .max();
-    assert_eq!(early, Some(1_023), "the others wait without an attempt");
+    for latency in first_or_all(1, [SECOND / 50, Duration::ZERO]) {
+        let sink = Scripted::self_limited(Ordering::None, move |_| (latency, busy()));
+        let (sender, began) = (sender(&sink), Instant::now());
+        let results = join_all((0..5_000).map(|number| sender.send(hook(number, "acme")))).await;
+        assert!((235 * SECOND..=240 * SECOND + latency).contains(&began.elapsed()));
+        assert_eq!(results[0].as_ref().unwrap_err().code(), "Busy");
+        let is_retryable =
+            |it: &SinkResult| it.as_ref().unwrap_err().class() == ErrorClass::Transient;
+        assert!(results.iter().all(is_retryable));
+
+        // Only the sends that have started before the first failure make a needless attempt.
+        let calls = sink.calls();
+        let early = calls
+            .iter()
+            .filter(|it| (latency..200 * SECOND).contains(&it.at));
+        let early = BTreeSet::from_iter(early.map(|it| it.number));
+        assert_eq!(early.len(), 1_024, "the others wait without an attempt");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn tenants_share_the_concurrency_limit_of_a_sink_and_are_sent_in_order() {
-    for (option, expected) in [(None, 8), (NonZeroUsize::new(3), 3)] {
+    for expected in [8, 3] {
         let sink = Scripted::new(|_| (SECOND, stored()));
         let mut options = DeliveryOptions::default();
-        options.concurrency = option;
+        options.concurrency = NonZeroUsize::new(expected as usize);
         let routes = TenantRoutes::new(table([named("main", &sink).with_options(options)]));
         let sender = Sender::for_routes(routes, "github");
         let tenant = |number| ["acme", "globex"][number as usize % 2];

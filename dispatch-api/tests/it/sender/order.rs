@@ -49,8 +49,8 @@ fn faulty_queue(seed: u64) -> Queue {
 fn draw_sinks(queues: &[Queue], rng: &mut Rng) -> Vec<NamedSink> {
     let sinks = queues.iter().enumerate().map(|(index, queue)| {
         let sink = queue.sink_with(Ordering::PerKey, |settings| match rng.u8(..6) {
-            0 => settings.queue_max_tenant_entries = rng.usize(3..50),
-            1 => settings.queue_max_entries = rng.usize(3..50),
+            0 => settings.awaited.as_mut().unwrap().queue_max_tenant_entries = rng.usize(3..50),
+            1 => settings.awaited.as_mut().unwrap().queue_max_entries = rng.usize(3..50),
             2 => settings.queue_max_bytes = rng.usize(3..50),
             _ => {}
         });
@@ -115,7 +115,7 @@ async fn run(mut rng: Rng) {
 
 #[tokio::test(start_paused = true)]
 async fn sends_that_wait_during_a_swap_to_a_fifo_queue_are_not_overtaken() {
-    let standard = named("main", Queue::healthy().sink(Ordering::None));
+    let standard = named("main", Queue::healthy().sink_for(Ordering::None, 1_024));
     let routes = Arc::new(TenantRoutes::new(table([standard])));
     let sender = Sender::for_routes(Arc::clone(&routes), "github");
     let send = |number| sender.send(message(number, number % 2));

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::batch::{BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
+use dispatch_api::batch::{
+    AwaitedSettings, BatchEntry, BatchSender, BatchSettings, Batcher, Flush,
+};
 use dispatch_api::plugin::{Fingerprint, InterceptedSink, Interceptor, Ordering};
 use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Outgoing, Sink};
 use tokio::time::{Instant, sleep};
@@ -56,14 +58,18 @@ impl Queue {
         self.sink_with(ordering, |_| ())
     }
 
+    /// Returns a sink at which a tenant's sends wait once it has this many in progress.
+    pub(super) fn sink_for(&self, ordering: Ordering, per_tenant: usize) -> Arc<dyn Sink> {
+        self.sink_with(ordering, |it| it.awaited.as_mut().unwrap().queue_max_tenant_entries = per_tenant)
+    }
+
     pub(super) fn sink_with(
         &self,
         ordering: Ordering,
         change: impl FnOnce(&mut BatchSettings),
     ) -> Arc<dyn Sink> {
         let mut settings = BatchSettings::default();
-        settings.linger = Duration::from_millis(1);
-        settings.max_inflight = NonZeroUsize::new(128).unwrap();
+        settings.awaited = Some(AwaitedSettings::default());
         settings.adaptive_inflight = true;
         settings.max_inflight_partial =
             NonZeroUsize::new(8).filter(|_| ordering == Ordering::PerKey);

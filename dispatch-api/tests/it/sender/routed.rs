@@ -61,7 +61,14 @@ async fn a_sink_has_the_limit_of_its_option_or_else_of_its_services() {
     static PLUGIN: SinkPlugin = SinkPlugin::of::<Slow>("slow", "");
     let registry = Registry::with([&PLUGIN]).unwrap();
 
-    for (host, option, expected) in [(0, None, 8), (1, None, 1), (32, None, 32), (32, Some(2), 2)] {
+    // The default limit starts at 8, and doubles.
+    for (host, option, expected) in [
+        (0, None, 16),
+        (0, Some(8), 8),
+        (1, None, 1),
+        (32, None, 32),
+        (32, Some(2), 2),
+    ] {
         let services = match NonZeroUsize::new(host) {
             Some(limit) => HostServices::new().with_sink_concurrency(limit),
             None => HostServices::new(),

@@ -25,7 +25,9 @@ use tokio::time::{Instant, sleep};
 use super::order::named;
 use super::queue::{Queue, ROUND_TRIP, message};
 use crate::broker::{Broker, Outage, REQUEST_TIMEOUT, overtaken};
-use crate::support::{SECOND, SinkResult, access_denied, busy, hook, stored, table};
+use crate::support::{
+    SECOND, SinkResult, access_denied, busy, declaring, hook, stored, table, with_files,
+};
 use crate::test_size::sized;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -49,7 +51,7 @@ impl Kind {
             Self::Awaited => Ordering::PerKeyWhenAwaited,
             Self::Http => Ordering::None,
         };
-        broker.sink(ordering, self.capacity())
+        declaring(broker.sink(ordering, self.capacity()), &with_files(8_192))
     }
 
     fn capacity(self) -> Capacity {

@@ -26,7 +26,7 @@ pub(crate) fn routed_sender(queue_url: &str) -> Result<Sender, Failure> {
         "access_key_id": KEY_ID,
         "secret_access_key": SECRET,
     });
-    let (registry, services) = (Registry::linked()?, HostServices::for_application());
+    let (registry, services) = (Registry::linked()?, HostServices::new());
     let sinks = [NamedSink::from_table(
         "queue", &options, &registry, &services,
     )?];

@@ -25,7 +25,7 @@ pub(crate) enum Case {
     Bulk,
     /// The same, and the first request gets a 500
     BulkError,
-    /// 100 ms, 5,000 callers, which exceeds a sender's default limit
+    /// 100 ms, 5,000 callers
     Distant,
     /// 20 ms, 1,000 callers, and a FIFO queue with 20 groups
     Fifo,

@@ -22,6 +22,7 @@ struct Hooks {
     states: Vec<State>,
     undelivered: u64,
     delivered: u64,
+    requests: u64,
     /// The value that `delivered` must reach, if the accepted hooks are known only by their number.
     expected: u64,
 }
@@ -50,6 +51,11 @@ impl Ledger {
         self.lock().delivered
     }
 
+    /// The number of requests that have delivered hooks.
+    pub(super) fn requests(&self) -> u64 {
+        self.lock().requests
+    }
+
     pub(super) fn expect_delivered(&self, total: u64) {
         self.lock().expected = total;
     }
@@ -63,8 +69,9 @@ impl Ledger {
         }
     }
 
-    /// Marks every hook whose id occurs in `text` as delivered.
+    /// Marks every hook whose id occurs in a request's `text` as delivered.
     pub(super) fn deliver(&self, text: &[u8]) {
+        self.lock().requests += 1;
         for marker in memmem::find_iter(text, ID_MARKER) {
             let mut hooks = self.lock();
             if let Some(serial) = parse_serial(&text[marker + ID_MARKER.len()..])

@@ -273,13 +273,13 @@ fn run_trial(options: &Options, setup: Setup) -> Result<Sample, Failure> {
             store.remove()?;
             trial.run_bento(options.bento()?, store.file())
         }
-        System::Sqlite | System::SqliteAuto | System::Postgres | System::PostgresAuto => {
+        System::Sqlite | System::Postgres => {
             let dispatcher = options.dispatcher(setup);
             match setup.case {
                 Case::Full => store.prewarm()?,
                 _ => store.reset(dispatcher)?,
             }
-            trial.run_dispatcher(dispatcher, &store, setup.system.is_auto())
+            trial.run_dispatcher(dispatcher, &store)
         }
     };
     // Leaves no writes that would run during another system's trial.

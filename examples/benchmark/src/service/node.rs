@@ -23,8 +23,6 @@ pub(super) struct Config<'a> {
     pub(super) store: &'a Store,
     pub(super) keep: Duration,
     pub(super) destination: &'a Destination,
-    /// Sets `concurrency = "auto"`.
-    pub(super) is_auto: bool,
     pub(super) tenants: usize,
 }
 
@@ -65,9 +63,6 @@ secret_access_key = "test""#
 url = "{url}"
 allow_private = true"#
             )?,
-        }
-        if self.is_auto {
-            writeln!(f, r#"concurrency = "auto""#)?;
         }
         Ok(())
     }

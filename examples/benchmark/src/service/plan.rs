@@ -9,12 +9,8 @@ use clap::ValueEnum;
 pub(super) enum System {
     /// The dispatcher on SQLite
     Sqlite,
-    /// The same with `concurrency = "auto"`
-    SqliteAuto,
     /// The dispatcher on PostgreSQL
     Postgres,
-    /// The same with `concurrency = "auto"`
-    PostgresAuto,
     /// Bento without a buffer
     Bento,
     /// Bento with its SQLite buffer
@@ -23,15 +19,11 @@ pub(super) enum System {
 
 impl System {
     pub(super) fn is_dispatcher(self) -> bool {
-        matches!(self, Self::Sqlite | Self::SqliteAuto) || self.is_on_postgres()
+        matches!(self, Self::Sqlite | Self::Postgres)
     }
 
     pub(super) fn is_on_postgres(self) -> bool {
-        matches!(self, Self::Postgres | Self::PostgresAuto)
-    }
-
-    pub(super) fn is_auto(self) -> bool {
-        matches!(self, Self::SqliteAuto | Self::PostgresAuto)
+        self == Self::Postgres
     }
 
     pub(super) fn is_bento(self) -> bool {
@@ -41,9 +33,7 @@ impl System {
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Sqlite => "Dispatcher, SQLite",
-            Self::SqliteAuto => r#"Dispatcher, SQLite, `"auto"`"#,
             Self::Postgres => "Dispatcher, PostgreSQL",
-            Self::PostgresAuto => r#"Dispatcher, PostgreSQL, `"auto"`"#,
             Self::Bento => "Bento, no buffer",
             Self::BentoBuffer => "Bento, SQLite buffer",
         }
@@ -52,9 +42,7 @@ impl System {
     /// What has happened to a hook when its sender gets the response.
     pub(super) fn acknowledgement(self) -> &'static str {
         match self {
-            Self::Sqlite | Self::SqliteAuto | Self::Postgres | Self::PostgresAuto => {
-                "Verified, deduplicated, synced to disk"
-            }
+            Self::Sqlite | Self::Postgres => "Verified, deduplicated, synced to disk",
             Self::Bento => "Delivered; not verified or stored",
             Self::BentoBuffer => "Written; not verified or synced",
         }
@@ -146,10 +134,6 @@ impl Setup {
     }
 
     pub(super) fn is_supported(self) -> bool {
-        // The trials of a full store must not share it.
-        if self.system.is_auto() && self.case == Case::Full {
-            return false;
-        }
         let needs_dispatcher =
             self.build == Build::Baseline || matches!(self.case, Case::Full | Case::Backlog);
         self.system.is_dispatcher() || !needs_dispatcher

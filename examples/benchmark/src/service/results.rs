@@ -41,6 +41,7 @@ impl Results {
         self.rates()
             .print("Hooks of 1 KiB that were accepted and delivered, per second:");
         self.comparison().print("The ratios of those rates:");
+        self.requests().print("Requests to SQS per hook:");
         self.variations()
             .print("Hooks per second to SQS at 0 ms, and relative to 1 KiB and an empty store:");
         self.costs(Case::Sqs)
@@ -74,6 +75,20 @@ impl Results {
                 };
                 table.add(&[ours.title(), other.title()], cases.iter().map(ratio));
             }
+        }
+        table
+    }
+
+    fn requests(&self) -> Table {
+        let cases = [Case::Sqs, Case::SlowSqs];
+        let mut table = Table::new(&["System"], cases.map(Case::title));
+        for &system in System::value_variants() {
+            let figure: Figure = |sample| Some(sample.requests_per_hook);
+            let requests = |case| self.median(Setup::current(case, system), figure);
+            table.add(
+                &[system.title()],
+                cases.map(|it| Some(format!("{:.3}", requests(it)?))),
+            );
         }
         table
     }

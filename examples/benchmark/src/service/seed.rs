@@ -118,7 +118,6 @@ impl Seed<'_> {
             store: self.store,
             keep: DEFAULT_KEEP,
             destination: &Destination::start(Case::Full, Arc::default())?,
-            is_auto: false,
             tenants: 1,
         };
         action(&mut Node::start(self.dispatcher, self.directory, &config)?.program)

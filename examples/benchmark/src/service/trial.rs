@@ -49,6 +49,8 @@ pub(super) struct Sample {
     pub(super) postgres_cpu_us: Option<f64>,
     /// The senders and the destination.
     pub(super) harness_cpu_us: f64,
+    /// Requests to the destination.
+    pub(super) requests_per_hook: f64,
     pub(super) p99_ms: f64,
     pub(super) peak_rss_mib: f64,
     pub(super) rejected: u64,
@@ -121,7 +123,6 @@ impl<'a> Trial<'a> {
         &self,
         dispatcher: &Path,
         store: &Store,
-        is_auto: bool,
     ) -> Result<Sample, Failure> {
         let postgres = store.server_pid()?;
         let expiry = (self.case == Case::Full)
@@ -132,7 +133,6 @@ impl<'a> Trial<'a> {
             store,
             keep: expiry.as_ref().map_or(DEFAULT_KEEP, |expiry| expiry.keep),
             destination: &self.destination,
-            is_auto,
             tenants: self.traffic.tenants,
         };
         let node = Node::start(dispatcher, self.directory, &config)?;
@@ -214,6 +214,7 @@ impl<'a> Trial<'a> {
     ) -> Result<Measurement, Failure> {
         let attached = self.attach.map(|line| attach(line, program)).transpose()?;
         let before = Cpu::read(program, postgres)?;
+        let requests_before = self.ledger.requests();
         let start = Instant::now();
         let load = apply_load()?;
         self.drain()?;
@@ -232,6 +233,7 @@ impl<'a> Trial<'a> {
             cpu_us: per_hook(|cpu| cpu.system),
             postgres_cpu_us: postgres.map(|_| per_hook(|cpu| cpu.postgres)),
             harness_cpu_us: per_hook(|cpu| cpu.harness),
+            requests_per_hook: (self.ledger.requests() - requests_before) as f64 / accepted,
             p99_ms: load.p99.ok_or("no hook was accepted")?.as_secs_f64() * 1e3,
             peak_rss_mib: process::peak_rss_mib(program.pid())?,
             rejected: load.rejected,

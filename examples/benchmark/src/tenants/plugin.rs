@@ -31,7 +31,7 @@ pub(super) struct Sinks {
 
 impl Sinks {
     pub(super) fn new(case: Case, addr: &str, plan: Plan) -> Result<Self, Failure> {
-        let (registry, services) = (Registry::linked()?, HostServices::for_application());
+        let (registry, services) = (Registry::linked()?, HostServices::new());
         let sink = |name: &str, id: &str| {
             let mut options = options(case, addr, id);
             if let Some(concurrency) = plan.settings.concurrency {
@@ -116,7 +116,7 @@ pub(super) async fn consume(
         secret_access_key: Some(SECRET.to_owned()),
         ..QueueOptions::new(sqs::queue_url(addr, &tenant_id(0)), REGION)
     };
-    let first = SqsQueue::new(options, &HostServices::for_application())?;
+    let first = SqsQueue::new(options, &HostServices::new())?;
 
     let mut consumers = JoinSet::new();
     for tenant in 0..plan.tenants {

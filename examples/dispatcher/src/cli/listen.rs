@@ -174,7 +174,6 @@ impl Plan {
             r#"kind = "http""#.to_owned(),
             format!("url = {}", quoted(&self.handler)),
             "allow_private = true".to_owned(),
-            r#"concurrency = "auto""#.to_owned(),
             "# For development: a handler's error is not retried.".to_owned(),
             "final_statuses = [301, 302, 307, 308, 400, 401, 403, 404, 405, 413, 415, 422, 500, 501]"
                 .to_owned(),

@@ -157,9 +157,9 @@ impl ConfigFile {
         {
             services = services.with_claim_check(Arc::<ObjectClaimCheck>::clone(&claims.bodies));
         }
-        let concurrency = raw.dispatch.sink_concurrency;
-        services = services.with_adaptive_concurrency(concurrency == Some(Concurrency::Auto));
-        if let Some(limit) = concurrency.and_then(Concurrency::fixed) {
+        let limit = raw.dispatch.sink_concurrency.and_then(Concurrency::fixed);
+        services = services.with_adaptive_concurrency(limit.is_none());
+        if let Some(limit) = limit {
             services = services.with_sink_concurrency(limit);
         }
 

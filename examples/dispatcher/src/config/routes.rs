@@ -123,6 +123,10 @@ pub(crate) struct FileRoutes {
     pub(crate) has_verified_source: bool,
     /// The only tenant of each routed sink, or `None` if it may have several.
     owners: BTreeMap<String, Option<String>>,
+    /// A timestamped signature that a source forwards, by the source's tenant.
+    expiring_headers: BTreeMap<String, String>,
+    /// The sources without a tenant that verify such a signature.
+    shared_expiring: Vec<Arc<Source>>,
 }
 
 impl FileRoutes {
@@ -195,6 +199,12 @@ impl FileRoutes {
         self.has_verified_source |= routed.source.has_url() && !raw.omits_verification();
         if let Some(tenant) = &raw.tenant {
             self.tenants.entry(tenant.clone()).or_default();
+            if let Some(header) = routed.source.expiring_header(None) {
+                let known = self.expiring_headers.entry(tenant.clone());
+                known.or_insert_with(|| header.to_owned());
+            }
+        } else if routed.source.verifies_timestamp() {
+            self.shared_expiring.push(Arc::clone(&routed.source));
         }
         self.table = std::mem::take(&mut self.table).merge(routed.route.clone());
         self.sources.insert(id.to_owned(), routed);
@@ -244,8 +254,9 @@ impl FileRoutes {
 
     /// A timestamped signature that one of the file's sources forwards to this tenant's sinks.
     pub(super) fn expiring_header(&self, tenant: &str) -> Option<&str> {
-        let mut sources = self.sources.values().filter(|it| it.source.serves(tenant));
-        sources.find_map(|routed| routed.source.expiring_header(Some(tenant)))
+        let own = self.expiring_headers.get(tenant).map(String::as_str);
+        let mut shared = self.shared_expiring.iter();
+        own.or_else(|| shared.find_map(|source| source.expiring_header(Some(tenant))))
     }
 
     pub(super) fn source_table(&self) -> Sources {

@@ -239,11 +239,11 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
         LimitedBy::RateLimit => ("rate_limit", "Raise it, if the destination allows that."),
         LimitedBy::Concurrency if worst.findings.is_adaptive => (
             "concurrency",
-            "It is \"auto\", and more requests would only queue: speed up the destination.",
+            "The limit adapts, and more requests would only queue: speed up the destination.",
         ),
         LimitedBy::Concurrency => (
             "concurrency",
-            "Every request slot is busy. Raise it, or set it to \"auto\".",
+            "Every request slot is busy. Raise it, or remove it to let the limit adapt.",
         ),
     };
 

@@ -384,15 +384,3 @@ async fn a_connection_that_is_never_idle_is_replaced_after_a_minute() {
         tokio::time::resume();
     }
 }
-
-#[tokio::test]
-async fn an_applications_sink_keeps_the_limit_that_protects_the_endpoint() {
-    let options = json!({"url": "http://127.0.0.1:1", "allow_private": true});
-    let [usual, application] = [HostServices::new(), HostServices::for_application()].map(|it| {
-        let sink = HttpSink::from_options(&options, &it).unwrap();
-        let host_limit = (it.sink_concurrency(), it.adaptive_concurrency());
-        (sink.guarantees(), host_limit)
-    });
-
-    assert_eq!(application, usual);
-}

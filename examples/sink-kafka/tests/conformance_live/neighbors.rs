@@ -63,7 +63,7 @@ impl Tenant {
 
 #[tokio::main(worker_threads = 2)]
 async fn run(topics: &Arc<Topics>) {
-    let services = HostServices::for_application().with_file_limit(FILES);
+    let services = HostServices::new().with_file_limit(FILES);
     let neighbors = join_all((0..NEIGHBORS).map(|_| Tenant::new(topics, &services, &[]))).await;
     let limited = Tenant::new(topics, &services, &[("max.message.bytes", "2000")]).await;
     let deleted = Tenant::new(topics, &services, &[]).await;

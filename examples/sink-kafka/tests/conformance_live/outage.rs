@@ -2,6 +2,7 @@
 //! broker.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use dispatch_api::{Outgoing, Sender};
 use libtest_mimic::Trial;
 use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::brokers::Brokers;
 use crate::link::{Link, Protocol};
@@ -22,29 +23,46 @@ const RECORDS: usize = 300;
 /// Twice the default `timeout_ms`.
 const OUTAGE: Duration = Duration::from_secs(10);
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Trouble {
+    /// The connection breaks once, and its requests in flight fail.
+    Disconnection,
+    Outage,
+    /// During the outage, a sink that can reach the broker replaces the first.
+    Swap,
+}
+
 pub(crate) fn trial(topics: &Arc<Topics>) -> Trial {
     let topics = Arc::clone(topics);
     let name = "outage::a_sender_without_options_keeps_the_order_of_its_records";
     Trial::test(name, move || {
-        run(topics);
+        std::thread::scope(|scope| {
+            for trouble in [Trouble::Disconnection, Trouble::Outage, Trouble::Swap] {
+                let topics = Arc::clone(&topics);
+                scope.spawn(move || run(topics, trouble));
+            }
+        });
         Ok(())
     })
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn run(topics: Arc<Topics>) {
+async fn run(topics: Arc<Topics>, trouble: Trouble) {
     let kafka = Brokers::real(topics).await.unwrap();
     let broker = kafka.address().parse();
-    let broker = broker.expect("KAFKA_BROKERS is one broker at 127.0.0.1");
+    let broker: SocketAddr = broker.expect("KAFKA_BROKERS is one broker at 127.0.0.1");
     let link = Link::to(broker, Protocol::Kafka).await;
-    let (registry, services) = (Registry::linked().unwrap(), HostServices::for_application());
+    let (registry, services) = (Registry::linked().unwrap(), HostServices::new());
     let topic = services.new_envelope_id().to_string();
     kafka.create(&topic, 1).await.unwrap();
 
-    let options = json!({"kind": "kafka", "brokers": [link.address], "topic": topic});
-    let sink = NamedSink::from_table("main", &options, &registry, &services).unwrap();
-    let table = RouteTable::new().with_source("shop", [sink], HeaderForwarding::Default);
-    let sender = Sender::for_routes(TenantRoutes::new(table), "shop");
+    let table = |address: String| {
+        let options = json!({"kind": "kafka", "brokers": [address], "topic": topic});
+        let sink = NamedSink::from_table("main", &options, &registry, &services).unwrap();
+        RouteTable::new().with_source("shop", [sink], HeaderForwarding::Default)
+    };
+    let routes = Arc::new(TenantRoutes::new(table(link.address.to_string())));
+    let sender = Sender::for_routes(Arc::clone(&routes), "shop");
     let send = |number: usize| sender.send(Outgoing::text(number.to_string()));
     send(0).await.unwrap();
 
@@ -56,10 +74,21 @@ async fn run(topics: Arc<Topics>) {
             sleep(Duration::from_millis(40)).await;
         }
     };
-    tokio::join!(sending, async {
+    let interrupting = async {
         sleep(Duration::from_millis(500)).await;
-        link.interrupt(OUTAGE).await;
-    });
+        let is_brief = trouble == Trouble::Disconnection;
+        link.interrupt(if is_brief { OUTAGE / 50 } else { OUTAGE })
+            .await;
+    };
+    let swapping = async {
+        if trouble == Trouble::Swap {
+            sleep(OUTAGE / 3).await;
+            routes
+                .swap(table(broker.to_string()), Instant::now() + OUTAGE)
+                .await;
+        }
+    };
+    tokio::join!(sending, interrupting, swapping);
     for result in sends.join_all().await {
         result.unwrap();
     }
@@ -73,5 +102,5 @@ async fn run(topics: Arc<Topics>) {
         let number: usize = str::from_utf8(&body).unwrap().parse().unwrap();
         first_copies.extend(seen.insert(number).then_some(number));
     }
-    assert_eq!(first_copies, Vec::from_iter(0..RECORDS));
+    assert_eq!(first_copies, Vec::from_iter(0..RECORDS), "{trouble:?}");
 }

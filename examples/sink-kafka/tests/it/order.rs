@@ -24,7 +24,7 @@ async fn a_sender_without_options_keeps_the_order_through_an_outage_that_outlast
     let cluster = Cluster::start(1);
     let brokers = [cluster.mock.bootstrap_servers()];
     let options = json!({"kind": "kafka", "brokers": brokers, "topic": TOPIC});
-    let (registry, services) = (Registry::linked().unwrap(), HostServices::for_application());
+    let (registry, services) = (Registry::linked().unwrap(), HostServices::new());
     let sink = NamedSink::from_table("main", &options, &registry, &services).unwrap();
     let table = RouteTable::new().with_source("shop", [sink], HeaderForwarding::Default);
     let sender = Sender::for_routes(TenantRoutes::new(table), "shop");

@@ -47,7 +47,7 @@ impl Host {
         let files = NonZeroUsize::new(files).unwrap();
         Self {
             mock,
-            services: HostServices::for_application().with_file_limit(files),
+            services: HostServices::new().with_file_limit(files),
             options,
             _alone: alone,
         }

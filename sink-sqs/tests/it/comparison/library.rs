@@ -33,7 +33,7 @@ pub(super) fn queue(world: &World) -> SqsQueue {
 /// Creates a sender for a sink that is built by name.
 pub(super) fn routed(world: &World) -> Sender {
     let options = serde_json::json!({"endpoint": world.endpoint, "format": "raw"});
-    let services = HostServices::for_application();
+    let services = HostServices::new();
     by_name::sender(by_name::sink(&world.queue_url, options, &services))
 }
 

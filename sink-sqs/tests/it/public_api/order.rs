@@ -160,7 +160,7 @@ impl Order {
             options["format"] = "raw".into();
             options["batch"] = (self.destination != Destination::UnbatchedFifo).into();
             options["timeout_ms"] = 5_000.into();
-            let services = HostServices::for_application().with_environment(|_| None);
+            let services = HostServices::new().with_environment(|_| None);
             let registry = Registry::with([&sink_sqs::PLUGIN]).unwrap();
             let built = registry.build("sqs", &options, &services.with_seed(seed));
             built.unwrap()

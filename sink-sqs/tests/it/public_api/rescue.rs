@@ -32,7 +32,7 @@ struct Rescue {
     swap_after: Duration,
     /// The number of tenants that stay at the old sink. Together they have `MESSAGES` too.
     others: usize,
-    is_for_application: bool,
+    is_adaptive: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -72,7 +72,7 @@ pub(super) fn run_drawn(seed: u64, trace: &mut Vec<String>) {
         trouble: rng.choice(TROUBLES).unwrap(),
         swap_after: Duration::from_millis(rng.u64(100..7_000)),
         others: rng.choice([0, 1, 40]).unwrap(),
-        is_for_application: rng.bool(),
+        is_adaptive: rng.bool(),
     };
 
     trace.push(format!("  {rescue:?}"));
@@ -84,16 +84,14 @@ pub(super) fn run_drawn(seed: u64, trace: &mut Vec<String>) {
 fn a_swap_rescues_the_messages_that_wait_at_a_silent_queue() {
     let mut faults = Vec::new();
     for engine in ENGINES {
-        for (queue, is_for_application) in
-            QUEUES.into_iter().flat_map(|it| [(it, false), (it, true)])
-        {
+        for (queue, is_adaptive) in QUEUES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
             let rescue = Rescue {
                 engine,
                 queue,
                 trouble: Trouble::Silent,
                 swap_after: Duration::from_secs(1),
                 others: 40,
-                is_for_application,
+                is_adaptive,
             };
             faults.extend(rescue.run(1).err().map(|it| format!("{rescue:?}: {it}")));
         }
@@ -103,14 +101,14 @@ fn a_swap_rescues_the_messages_that_wait_at_a_silent_queue() {
 
 #[test]
 fn a_swap_ends_the_backoffs_that_a_throttled_queue_has_caused() {
-    for is_for_application in [false, true] {
+    for is_adaptive in [false, true] {
         let rescue = Rescue {
             engine: Engine::Sender,
             queue: Queue::Standard,
             trouble: Trouble::Throttled,
             swap_after: Duration::from_secs(15),
             others: 0,
-            is_for_application,
+            is_adaptive,
         };
         assert_eq!(rescue.run(1), Ok(()));
     }
@@ -123,9 +121,9 @@ impl Rescue {
     }
 
     async fn swap_in_trouble(self, seed: u64) -> Result<(), String> {
-        let services = match self.is_for_application {
-            true => HostServices::for_application(),
-            false => HostServices::new(),
+        let services = match self.is_adaptive {
+            true => HostServices::new(),
+            false => HostServices::new().with_adaptive_concurrency(false),
         };
         let services = services.with_seed(seed).with_environment(|_| None);
         let (old, old_sink) = self

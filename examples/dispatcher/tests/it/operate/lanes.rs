@@ -172,7 +172,7 @@ async fn the_status_names_the_limit_that_a_backlog_waits_for() {
 }
 
 async fn an_adaptive_limit_is_shown() {
-    let config = config(&store_url(), "shared", "concurrency = 'auto'").await;
+    let config = config(&store_url(), "shared", "").await;
     let (_workplace, service) = start(&config).await;
     let api = Api(&service, support::client());
 
