@@ -86,8 +86,9 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    pub(super) fn locks_lanes(&self) -> bool {
-        !self.lanes.is_empty()
+    /// Whether its end unlocks lanes that do not gather their callers themselves.
+    pub(super) fn unlocks_lanes(&self) -> bool {
+        !self.lanes.is_empty() && self.awaited == 0
     }
 }
 

@@ -97,7 +97,7 @@ async fn a_send_finishes_while_earlier_ones_are_not_polled() {
         let fifo = Queue::new(|request| if request == 3 { busy() } else { stored() });
         let unbatched: Arc<dyn Sink> = Scripted::new(|_| (ROUND_TRIP, stored()));
         for (sink, round_trips) in [
-            (Queue::healthy().sink(Ordering::None), 2),
+            (Queue::healthy().sink_for(Ordering::None, 1_024), 2),
             (fifo.sink(Ordering::PerKey), 113),
             (unbatched, 138),
         ] {

@@ -18,7 +18,7 @@ use super::view::View;
 use crate::model::{Origin, Selection, SinkId, Target};
 use crate::routing::table::lookup::{Resolved, Routes as _, Table};
 use crate::routing::table::pairing::Pairing;
-use crate::routing::table::route::{ByName, Member, Route};
+use crate::routing::table::route::{Member, Route};
 use crate::routing::table::trial;
 
 pub(crate) struct Placement {
@@ -139,7 +139,6 @@ impl View {
     }
 
     /// The active sink in whose lane the node stores the hooks for a sink of its route `own`.
-    /// `candidates` are the sinks of `stored` that may have its name.
     ///
     /// The ordered sinks of a tenant that the active version rejects have trial lanes, because only
     /// those wait for a backlog that a corrected file moves to them.
@@ -147,39 +146,31 @@ impl View {
         &self,
         sink: &Member,
         own: Resolved<'_>,
-        stored: Resolved<'_>,
-        candidates: &'a [Member],
+        stored: Resolved<'a>,
         tenant: &str,
     ) -> Option<&'a Member> {
         let is_apart = sink.keeps_order && own.tenant.is_in_use() && !stored.admits(tenant);
-        let mut sinks = candidates.iter();
-        sinks.find(|stored| !is_apart && self.shares_lane(sink, stored))
-    }
+        let route = stored.route().filter(|_| !is_apart)?;
 
-    /// Indexes active sinks by the names that this node has for them.
-    pub(super) fn by_label<'a>(&'a self, sinks: &'a [Member]) -> ByName<'a> {
-        ByName::new(sinks, |sink| self.label(&sink.id))
+        // Unless the node has renamed sinks, the active sink nearly always has the same name.
+        let namesake = route
+            .named(&sink.name)
+            .filter(|_| self.standing.renamed.is_empty());
+        let mut sinks = namesake.into_iter().chain(route.members.iter());
+        sinks.find(|stored| self.shares_lane(sink, stored))
     }
 
     fn place_by_own(&self, chosen: &Chosen<'_>) -> Placement {
-        let members = chosen.own.route().map_or(&[][..], |route| &route.members);
-        let own_sinks = ByName::new(members, |sink| &sink.name);
-        let stored_sinks = self.by_label(chosen.stored.sinks());
         let lane = |name: &Arc<str>| {
             if self.is_by_name() || **name == *UNROUTED {
                 return SinkId::first_named(name);
             }
-            let Some(own) = own_sinks
-                .candidates(name)
-                .iter()
-                .find(|it| it.name == *name)
-            else {
+            let Some(own) = chosen.own.route().and_then(|route| route.named(name)) else {
                 let id = self.ids(name).into_iter().next();
                 return id.unwrap_or_else(|| SinkId::first_named(name));
             };
             let tenant = chosen.hook.tenant_id().unwrap_or_default();
-            let candidates = stored_sinks.candidates(name);
-            match self.active_lane(own, chosen.own, chosen.stored, candidates, tenant) {
+            match self.active_lane(own, chosen.own, chosen.stored, tenant) {
                 Some(stored) => stored.id.clone(),
                 None => chosen.trial_lane(own),
             }

@@ -17,7 +17,9 @@ use dispatch_api::routes::RouteId;
 
 use crate::model::{Lane, Scope, SinkId, Transfer};
 use crate::routing::table::active::Active;
-use crate::routing::table::lookup::{CATALOG, Overlay, Resolved, Routes as _, Table, catalog_id};
+use crate::routing::table::lookup::{
+    CATALOG, Lineages, Overlay, Resolved, Routes as _, Table, catalog_id,
+};
 use crate::routing::table::pairing::Pairing;
 use crate::routing::table::route::{Former, Member, Route, may_be_equal};
 use crate::routing::table::trial;
@@ -102,7 +104,7 @@ impl Plan {
             };
             let members = match routes.tenant(tenant).sinks() {
                 [] => old.members.clone(),
-                sinks => sinks.to_vec(),
+                sinks => sinks.iter().cloned().collect(),
             };
             let new = Route {
                 members,
@@ -186,13 +188,14 @@ impl Plan {
         for (source, tenant) in self.affected(active, id) {
             let lookup = tenant.unwrap_or_default();
             let after = routes.resolve(source, lookup);
+            let lineages = after.lineages();
             for left in active.table.resolve(source, lookup).sinks() {
                 if after.member(&left.id).is_none() {
                     let from = Scope {
                         sink: left.id.clone(),
                         tenant: tenant.map(Arc::from),
                     };
-                    transfers.extend(transfers_from(&from, after));
+                    transfers.extend(transfers_from(&from, after, &lineages));
                 }
             }
         }
@@ -228,8 +231,9 @@ impl Plan {
                 continue;
             }
 
+            let lineages = after.lineages();
             for former in after.history().filter(|id| after.member(id).is_none()) {
-                let successors = after.lineage(former).unwrap_or_default().successors;
+                let successors = lineages.of(former).unwrap_or_default().successors;
                 let is_orphan = successors.all().next().is_none();
                 let receivers = ordered
                     .clone()
@@ -313,13 +317,13 @@ pub(crate) fn transfers_from_earlier_trials(
 }
 
 /// One transfer for each successor of a sink that has left a route.
-fn transfers_from(from: &Scope, after: Resolved<'_>) -> Vec<Transfer> {
+fn transfers_from(from: &Scope, after: Resolved<'_>, lineages: &Lineages<'_>) -> Vec<Transfer> {
     let transfer = |successor: Option<&Member>| Transfer {
         from: from.clone(),
         successor: successor.map(|sink| sink.id.clone()),
         is_ordered: successor.is_some_and(|sink| sink.keeps_order),
     };
-    let lineage = after.lineage(&from.sink);
+    let lineage = lineages.of(&from.sink);
     let lineage = lineage.filter(|lineage| !lineage.is_of_tenant || after.tenant.exists());
     let successors = lineage.unwrap_or_default().successors;
     let mut transfers = Vec::from_iter(successors.all().map(|id| transfer(after.member(id))));

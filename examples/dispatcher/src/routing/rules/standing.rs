@@ -230,7 +230,7 @@ type ActiveSinks<'a> = HashMap<&'a str, Option<&'a Member>>;
 /// can tell how.
 fn with_active_sinks(route: &Route, active: &ActiveSinks<'_>) -> Option<Route> {
     let mut route = route.clone();
-    for sink in &mut route.members {
+    for sink in route.members.iter_mut() {
         if let Some(&stored) = active.get(&*sink.name) {
             *sink = Member {
                 filter: sink.filter.take(),

@@ -1,5 +1,6 @@
 //! A set of routes, and the lookup of a hook's route in it.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
@@ -253,19 +254,37 @@ impl<'a> Resolved<'a> {
             .flat_map(Route::history)
     }
 
-    /// Follows a sink from the list that lost it last, which is the source's or the tenant's.
+    /// See [`Lineages::of`].
     pub(crate) fn lineage(self, id: &SinkId) -> Option<Lineage> {
-        // The source's copy has the whole history, unless release 0.1.3 has changed the tenant.
-        if self.follows_tenant()
-            && !self.tenant.members.is_empty()
-            && self.source.members == self.sinks()
-        {
-            let tenant = &ABSENT;
-            return Self { tenant, ..self }.lineage(id);
-        }
+        self.lineages().of(id)
+    }
 
-        let current = self.route();
-        let candidates = [(self.source, false), (self.tenant, true)].into_iter();
+    pub(crate) fn lineages(self) -> Lineages<'a> {
+        // The source's copy has the whole history, unless release 0.1.3 has changed the tenant.
+        let has_copy = self.follows_tenant()
+            && !self.tenant.members.is_empty()
+            && *self.source.members == *self.sinks();
+        let tenant = if has_copy { &ABSENT } else { self.tenant };
+        Lineages {
+            route: Self { tenant, ..self },
+            pairings: Default::default(),
+        }
+    }
+}
+
+/// Follows many sinks of one route, and pairs each of its lists only once.
+pub(crate) struct Lineages<'a> {
+    route: Resolved<'a>,
+    /// The source's list and the tenant's, each with the current sinks.
+    pairings: [OnceCell<Pairing<'a>>; 2],
+}
+
+impl Lineages<'_> {
+    /// Follows a sink from the list that lost it last, which is the source's or the tenant's.
+    pub(crate) fn of(&self, id: &SinkId) -> Option<Lineage> {
+        let route = self.route;
+        let current = route.route();
+        let candidates = [(route.source, false), (route.tenant, true)].into_iter();
         let candidates = candidates.filter_map(|(list, is_of_tenant)| {
             let is_current = current.is_some_and(|current| std::ptr::eq(current, list));
             let (destination, successors, mut left) = match list.member(id) {
@@ -286,16 +305,17 @@ impl<'a> Resolved<'a> {
                 successors
             } else {
                 // The hook left this list when its tenant switched between own and shared sinks.
-                left = left.min(self.tenant.since);
-                let successors =
-                    Pairing::of_stored(&list.members, self.sinks()).follow(&successors);
+                left = left.min(route.tenant.since);
+                let pairing = self.pairings[usize::from(is_of_tenant)]
+                    .get_or_init(|| Pairing::of_stored(&list.members, route.sinks()));
+                let successors = pairing.follow(&successors);
                 // The source's list is no longer the one that the tenant left, and pairing with it
                 // must not take a backlog away from a destination that is on the route.
-                let is_outdated = !is_of_tenant && list.changed >= self.tenant.since;
+                let is_outdated = !is_of_tenant && list.changed >= route.tenant.since;
                 let has_destination =
                     |sink: &&Member| destination.is_some() && sink.destination == *destination;
-                let pair = successors.pair.as_ref().and_then(|id| self.member(id));
-                match self.sinks().iter().find(has_destination) {
+                let pair = successors.pair.as_ref().and_then(|id| route.member(id));
+                match route.sinks().iter().find(has_destination) {
                     Some(sink) if is_outdated && pair.filter(has_destination).is_none() => {
                         Successors {
                             pair: Some(sink.id.clone()),
