@@ -25,6 +25,7 @@ use self::state::{Caller, Shared, Slot, Worker, stopped};
 use crate::contract::departure::Departure;
 use crate::contract::drain::DrainReport;
 use crate::contract::error::{Outcome, SinkError};
+use crate::plugin::HostServices;
 use crate::support::runtime::{current_runtime, now, timeout_at};
 
 /// The load is reported to the sender at least once in this many admissions.
@@ -78,6 +79,14 @@ impl<S: BatchSender> Batcher<S> {
         Self {
             shared: Arc::new(Shared::new(sender, settings)),
         }
+    }
+
+    /// Raises an adaptive limit only while the [pooled connections](HostServices::pooled_connections)
+    /// of these services are within their share of open files.
+    #[must_use]
+    pub fn within_files_of(self, services: &HostServices) -> Self {
+        self.shared.state().queue.files = services.limits().files;
+        self
     }
 
     /// Admits an entry on the first poll, and waits for its result.

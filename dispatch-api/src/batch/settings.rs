@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::contract::capacity::Capacity;
 use crate::contract::codes::CodeKind;
 use crate::contract::error::{Outcome, SinkError};
-use crate::support::adaptive::MAX_LIMIT;
 
 /// A sender keeps this many batches of one ordering key at the sink.
 const BATCHES_PER_KEY: NonZeroUsize = NonZeroUsize::new(4).expect("4 is not zero");
@@ -36,8 +35,6 @@ pub struct BatchSettings {
     /// [`concurrency`](crate::routes::DeliveryOptions::concurrency) describes.
     /// The limit then starts at `max_inflight`, or at 8 if that is more. Default `false`.
     pub adaptive_inflight: bool,
-    /// The value above which the adaptive limit is not raised. Default 1,024.
-    pub max_adaptive_inflight: usize,
     /// The timeout of a request. The adaptive limit is not raised while the latency is near it.
     /// Default 30 s.
     pub timeout: Duration,
@@ -117,7 +114,6 @@ impl Default for BatchSettings {
             queue_max_tenant_entries: 1_024,
             max_inflight: NonZeroUsize::new(8).expect("8 is not zero"),
             adaptive_inflight: false,
-            max_adaptive_inflight: MAX_LIMIT,
             timeout: Duration::from_secs(30),
             max_inflight_partial: None,
             partial_interval: Duration::ZERO,

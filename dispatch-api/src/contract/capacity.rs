@@ -2,6 +2,8 @@
 
 use std::num::NonZeroUsize;
 
+use crate::support::open_files::FileBudget;
+
 /// The number of deliveries that a host runs at once, at first, for a sink that has no limit of its
 /// own.
 pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
@@ -64,10 +66,10 @@ impl Concurrency {
 }
 
 /// The limits that a host has set in the services with which it built a sink.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct HostLimits {
     pub(crate) concurrency: Option<Concurrency>,
-    pub(crate) files: Option<NonZeroUsize>,
+    pub(crate) files: Option<FileBudget>,
 }
 
 impl HostLimits {

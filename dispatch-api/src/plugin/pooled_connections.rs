@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::support::open_files::FileBudget;
 
 /// Idle connections are closed while the pools hold more than the file limit divided by this.
 const SHARE_DIVISOR: usize = 2;
@@ -44,7 +47,8 @@ pub(super) struct Ledger(Mutex<Counts>);
 
 #[derive(Default)]
 struct Counts {
-    busy: usize,
+    /// It changes only under the lock, but sinks read it without.
+    busy: Arc<AtomicUsize>,
     idle: usize,
     /// The oldest entry is first.
     idle_by_age: BTreeMap<u64, Idle>,
@@ -80,7 +84,7 @@ impl PooledConnections {
     pub fn record(&mut self, busy: usize, idle: usize) {
         let mut counts = self.ledger.lock();
         counts.remove(self.busy, self.idle_key);
-        counts.busy += busy;
+        counts.busy.fetch_add(busy, Relaxed);
         self.busy = busy;
         self.idle_key = (idle > 0).then(|| counts.add_idle(idle, &self.close));
 
@@ -108,6 +112,13 @@ impl fmt::Debug for PooledConnections {
 }
 
 impl Ledger {
+    pub(super) fn budget(&self, file_limit: usize) -> FileBudget {
+        FileBudget {
+            files: file_limit / SHARE_DIVISOR,
+            busy: Arc::clone(&self.lock().busy),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Counts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,14 +137,14 @@ impl Counts {
     fn remove(&mut self, busy: usize, idle_key: Option<u64>) {
         let idle = idle_key.and_then(|key| self.idle_by_age.remove(&key));
         self.idle -= idle.map_or(0, |idle| idle.count);
-        self.busy -= busy;
+        self.busy.fetch_sub(busy, Relaxed);
     }
 
     /// Removes the oldest idle entry, if the host holds too many connections.
     fn evict(&mut self, file_limit: usize) -> Option<Close> {
         let oldest = self.idle_by_age.first_entry()?;
         let remaining = self.idle - oldest.get().count;
-        let is_over_share = self.busy + self.idle > file_limit / SHARE_DIVISOR;
+        let is_over_share = self.busy.load(Relaxed) + self.idle > file_limit / SHARE_DIVISOR;
         if !is_over_share || remaining < file_limit / MIN_IDLE_DIVISOR {
             return None;
         }
@@ -192,7 +203,7 @@ mod tests {
 
             drop(pools);
             let counts = ledger.lock();
-            assert_eq!((counts.busy, counts.idle), (0, 0), "{name}");
+            assert_eq!((counts.busy.load(Relaxed), counts.idle), (0, 0), "{name}");
         }
     }
 }

@@ -216,7 +216,8 @@ impl HostServices {
         self.claim_check.as_ref()
     }
 
-    /// Returns the limit on a sink's requests in flight, or the initial value of an adaptive limit.
+    /// Returns the limit on a sink's requests in flight, for use if it is not
+    /// [adaptive](Self::adaptive_concurrency). Default 8.
     #[must_use]
     pub fn sink_concurrency(&self) -> NonZeroUsize {
         self.sink_concurrency.unwrap_or(DEFAULT_SINK_CONCURRENCY)
@@ -231,14 +232,19 @@ impl HostServices {
             .unwrap_or(self.sink_concurrency.is_none())
     }
 
-    pub(crate) fn limits(&self) -> HostLimits {
+    /// The limit on a sink's requests, unless it is the default.
+    pub(crate) fn explicit_limit(&self) -> Option<Concurrency> {
         let is_set = self.sink_concurrency.is_some() || self.adaptive_concurrency.is_some();
+        is_set.then(|| match self.adaptive_concurrency() {
+            true => Concurrency::Auto,
+            false => Concurrency::Fixed(self.sink_concurrency()),
+        })
+    }
+
+    pub(crate) fn limits(&self) -> HostLimits {
         HostLimits {
-            concurrency: is_set.then(|| match self.adaptive_concurrency() {
-                true => Concurrency::Auto,
-                false => Concurrency::Fixed(self.sink_concurrency()),
-            }),
-            files: self.file_limit,
+            concurrency: self.explicit_limit(),
+            files: Some(self.connections.budget(self.file_limit())),
         }
     }
 

@@ -31,7 +31,7 @@ pub struct DeliveryOptions {
     /// By default, the limit adapts to the destination, up to 1,024. It starts at 8, rises while the
     /// latency stays near its minimum, and falls when requests queue, time out or are throttled.
     pub concurrency: Option<NonZeroUsize>,
-    /// Makes the limit adapt even if `concurrency` or the host has set a number. A sink that batches
+    /// Selects the default even if `concurrency` or the host has set a number. A sink that batches
     /// takes this setting from its
     /// [`HostServices`](crate::plugin::HostServices::adaptive_concurrency) too.
     pub adaptive_concurrency: bool,

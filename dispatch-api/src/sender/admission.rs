@@ -1,7 +1,6 @@
 //! Decides when a delivery may start at its sink: within the limits on requests, bytes and rate.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, Semaphore};
@@ -18,20 +17,17 @@ use crate::plugin::check_in::DEFAULT_TIMEOUT;
 use crate::plugin::services::process_file_limit;
 use crate::routes::DeliveryOptions;
 use crate::support::adaptive::{AdaptiveLimit, Bounds, MAX_LIMIT, Sample, Signal};
+use crate::support::open_files::FileBudget;
 use crate::support::rate_limit::{RateLimit, TokenBucket};
 
 /// The bytes of one sink's deliveries. Once they are encoded, they still fit a default batch queue.
-const MAX_BYTES: usize = 64 << 20;
-/// Above its initial limit, a sink may have this many requests for each file that is still free.
-/// Busy sinks thus converge to equal shares, and leave some files to one that becomes busy.
-const REQUESTS_PER_FREE_FILE: usize = 3;
+const MAX_BYTES: usize = 96 << 20;
 
 /// The admissions of one sender. Each lasts as long as its sink, so that a limit and a rate also
 /// hold for sends that do not overlap.
 #[derive(Default)]
 pub(super) struct Admissions {
     known: Mutex<HashMap<AdmissionId, Known>>,
-    requests: Arc<AtomicUsize>,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -65,10 +61,7 @@ enum Limit {
     Fixed(usize),
     Adaptive {
         limit: Box<AdaptiveLimit>,
-        /// The sender's requests at all sinks that have an adaptive limit.
-        requests: Arc<AtomicUsize>,
-        /// The number of files that those requests may use.
-        files: usize,
+        files: Option<FileBudget>,
     },
 }
 
@@ -116,7 +109,7 @@ impl Admissions {
 
         let admission = Arc::new(Admission {
             state: Mutex::new(State {
-                limit: self.limit(guarantees, id.option),
+                limit: Limit::new(guarantees, id.option),
                 rate: id.rate.map(|rate| TokenBucket::new(rate, Instant::now())),
                 deliveries: 0,
                 bytes: 0,
@@ -131,28 +124,31 @@ impl Admissions {
         known.insert(id, new);
         admission
     }
+}
 
-    fn limit(&self, guarantees: &Guarantees, option: Option<Concurrency>) -> Limit {
+impl Limit {
+    fn new(guarantees: &Guarantees, option: Option<Concurrency>) -> Self {
         match (guarantees.limit(option, None), guarantees.capacity) {
-            (Some(Concurrency::Fixed(limit)), _) => Limit::Fixed(limit.get()),
-            (None, Capacity::Queue { total, .. }) => Limit::Fixed(total.get()),
-            (None, _) => Limit::Fixed(usize::MAX),
+            (Some(Concurrency::Fixed(limit)), _) => Self::Fixed(limit.get()),
+            (None, Capacity::Queue { total, .. }) => Self::Fixed(total.get()),
+            (None, _) => Self::Fixed(usize::MAX),
             (Some(Concurrency::Auto), capacity) => {
+                // The sink may not count its connections among those of its host.
+                let files = guarantees.declarers.host_limits.files.clone();
+                let most = files
+                    .as_ref()
+                    .map_or_else(|| process_file_limit() / 2, |it| it.files);
                 let bounds = Bounds {
                     initial: capacity.initial_limit(),
-                    max: MAX_LIMIT,
+                    max: most.min(MAX_LIMIT),
                     timeout: guarantees.timeout.unwrap_or(DEFAULT_TIMEOUT),
                 };
                 // A sender cannot tell one tenant's failures or latency from those of the sink.
                 let mut limit = AdaptiveLimit::new(bounds, Instant::now());
                 limit.set_floor(bounds.initial);
 
-                let files = guarantees.declarers.host_limits.files;
-                Limit::Adaptive {
-                    limit: Box::new(limit),
-                    requests: Arc::clone(&self.requests),
-                    files: files.map_or_else(process_file_limit, usize::from) / 2,
-                }
+                let limit = Box::new(limit);
+                Self::Adaptive { limit, files }
             }
         }
     }
@@ -196,9 +192,6 @@ impl Admission {
 
         state.deliveries += 1;
         state.bytes += bytes;
-        if let Limit::Adaptive { requests, .. } = &state.limit {
-            requests.fetch_add(1, Relaxed);
-        }
         Ok(Permit {
             admission: self,
             bytes,
@@ -216,14 +209,8 @@ impl State {
                 limit.reached(self.deliveries, Instant::now());
                 false
             }
-            Limit::Adaptive {
-                limit,
-                requests,
-                files,
-            } => {
-                let free = files.saturating_sub(requests.load(Relaxed));
-                let more = free.saturating_mul(REQUESTS_PER_FREE_FILE);
-                self.deliveries < limit.bounds().initial.saturating_add(more)
+            Limit::Adaptive { limit, files } => {
+                self.deliveries < limit.limit_within(files.as_ref())
             }
         }
     }
@@ -249,19 +236,15 @@ impl Drop for Permit<'_> {
         if let (Usage::Unused, Some(rate)) = (self.usage, &mut state.rate) {
             rate.refund(1);
         }
-        if let Limit::Adaptive {
-            limit, requests, ..
-        } = &mut state.limit
+        if let (Limit::Adaptive { limit, .. }, Usage::Ended(departed, signal)) =
+            (&mut state.limit, self.usage)
         {
-            requests.fetch_sub(1, Relaxed);
-            if let Usage::Ended(departed, signal) = self.usage {
-                let sample = Sample {
-                    departed,
-                    in_flight: self.in_flight,
-                    bytes: self.bytes,
-                };
-                limit.record(sample, signal, limit.bounds().initial, Instant::now());
-            }
+            let sample = Sample {
+                departed,
+                in_flight: self.in_flight,
+                bytes: self.bytes,
+            };
+            limit.record(sample, signal, limit.bounds().initial, Instant::now());
         }
 
         drop(state);

@@ -31,6 +31,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::open_files::FileBudget;
+
 pub(crate) const INITIAL_LIMIT: usize = 8;
 pub(crate) const MAX_LIMIT: usize = 1_024;
 
@@ -87,6 +89,8 @@ pub(crate) enum Signal {
     Succeeded,
     TimedOut,
     Throttled,
+    /// A throttle that stops all requests for a while, so that no more of them may follow.
+    Paused,
     /// Any other transient error. A destination may be using it to shed load.
     Failed,
 }
@@ -252,6 +256,12 @@ impl AdaptiveLimit {
         self.limit.round() as usize
     }
 
+    /// Returns the limit, or less if the host's other requests need the files.
+    pub(crate) fn limit_within(&self, files: Option<&FileBudget>) -> usize {
+        let spare = files.map_or(usize::MAX, FileBudget::spare_requests);
+        self.limit().min(self.bounds.initial.saturating_add(spare))
+    }
+
     /// Keeps the limit at or above `floor`.
     pub(crate) fn set_floor(&mut self, floor: usize) {
         self.floor = floor as f64;
@@ -293,6 +303,11 @@ impl AdaptiveLimit {
                 self.last_timeout = None;
                 self.overloaded(sample, floor, now);
             }
+            Signal::Paused if self.limit > self.initial() && !self.precedes_overload(sample) => {
+                self.last_timeout = None;
+                self.halve(sample, self.bounds.initial, false, now);
+            }
+            Signal::Paused => self.record(sample, Signal::Throttled, floor, now),
             Signal::Failed => {
                 self.last_timeout = None;
                 self.failed(sample, floor, now);
@@ -304,7 +319,7 @@ impl AdaptiveLimit {
         if let Some(ceiling) = self.suspected.take_if(|it| it.time < sample.departed) {
             let lasts = ((sample.departed - ceiling.time) * CEILING_PAUSES).min(MAX_CEILING_TIME);
             if lasts > CEILING_TIME {
-                let time = now + lasts;
+                let time = self.lasting.map_or(now, |it| it.time).max(now + lasts);
                 self.lasting = Some(Ceiling { time, ..ceiling });
             }
         }
@@ -379,8 +394,13 @@ impl AdaptiveLimit {
         }
     }
 
+    /// A request that departed before the last overload says nothing about the reduced limit.
+    fn precedes_overload(&self, sample: Sample) -> bool {
+        self.overload.is_some_and(|last| sample.departed <= last.at)
+    }
+
     fn overloaded(&mut self, sample: Sample, floor: usize, now: Instant) {
-        if self.overload.is_some_and(|last| sample.departed <= last.at) {
+        if self.precedes_overload(sample) {
             return;
         }
         self.period.overloads += 1;
@@ -396,8 +416,7 @@ impl AdaptiveLimit {
             self.overload.take_if(|last| last.is_presumed);
         }
 
-        // A request that departed before the last overload says nothing about the reduced limit.
-        if self.overload.is_some_and(|last| sample.departed <= last.at) {
+        if self.precedes_overload(sample) {
             return;
         }
 

@@ -22,7 +22,7 @@ impl<T> Queue<T> {
         };
         let bounds = settings.adaptive_inflight.then(|| Bounds {
             initial: initial.get().clamp(INITIAL_LIMIT, MAX_LIMIT),
-            max: settings.max_adaptive_inflight,
+            max: MAX_LIMIT,
             timeout: settings.timeout,
         });
 
@@ -33,7 +33,7 @@ impl<T> Queue<T> {
 
     pub(super) fn limit(&self) -> usize {
         match &self.adaptive {
-            Some(adaptive) => adaptive.limit(),
+            Some(adaptive) => adaptive.limit_within(self.files.as_ref()),
             None => self.settings.max_inflight.get(),
         }
     }
@@ -60,7 +60,7 @@ impl<T> Queue<T> {
         }
 
         if let (Some(adaptive), Some(feedback)) = (&mut self.adaptive, feedback) {
-            if is_limit_reached {
+            if is_limit_reached && self.requests >= adaptive.limit() {
                 adaptive.reached(self.requests, now);
             }
 
@@ -73,7 +73,7 @@ impl<T> Queue<T> {
                 // A slow uplink may carry only one request within the timeout.
                 Signal::Succeeded | Signal::TimedOut => 1,
                 // The limit must not fall so low that one slow request blocks the others.
-                Signal::Throttled => INITIAL_LIMIT,
+                Signal::Throttled | Signal::Paused => INITIAL_LIMIT,
                 Signal::Failed => adaptive.bounds().initial,
             };
             adaptive.record(sample, feedback.signal, floor, now);

@@ -21,6 +21,7 @@ use super::feedback::Feedback;
 use super::settings::{BatchSettings, FlushReason, QueueFull};
 use crate::contract::departure::BatchLimit;
 use crate::support::adaptive::AdaptiveLimit;
+use crate::support::open_files::FileBudget;
 
 /// A map with a fast hasher, because each entry is looked up about a dozen times. The seed is
 /// random, and outsiders cannot observe the timing in order to construct collisions.
@@ -175,6 +176,7 @@ pub(super) struct Queue<T> {
     gatherings: u64,
     requests: usize,
     adaptive: Option<AdaptiveLimit>,
+    pub(super) files: Option<FileBudget>,
     /// When a full batch last had to wait for a request to end.
     limit_reached_at: Option<Instant>,
     last_batch_at: Option<Instant>,
@@ -203,6 +205,7 @@ impl<T> Queue<T> {
             gatherings: 0,
             requests: 0,
             adaptive: None,
+            files: None,
             limit_reached_at: None,
             last_batch_at: None,
             next_number: 0,

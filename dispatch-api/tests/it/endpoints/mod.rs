@@ -102,6 +102,12 @@ fn others() -> Vec<Row> {
         row(Model::new(1, 3_000)),
         row(Model::new(10, 400).excess(Excess::IsThrottled(15))),
         row(Model::new(10, 400).excess(Excess::IsThrottled(30))),
+        row(Model::new(50, 700)
+            .spread(Spread::Exponential)
+            .excess(Excess::IsThrottled(120))),
+        row(Model::new(100, 700)
+            .spread(Spread::Exponential)
+            .excess(Excess::IsThrottled(60))),
         row(Model::new(20, 400).excess(Excess::Crashes(10))),
         row(Model::new(ANY, 400).excess(quota(100, 30))),
         // The opposite inputs: neither the outages nor the latency come from the load.
@@ -111,6 +117,10 @@ fn others() -> Vec<Row> {
         row(Model::new(ANY, 9_000)),
         batching(Model::new(ANY, 100)),
         batching(Model::new(8, 100)),
+        Row {
+            seconds: 1_200,
+            ..batching(Model::new(20, 4_000).excess(Excess::IsThrottled(15)))
+        },
         batching(Model::new(ANY, 300).excess(quota(20, 1))),
     ]
 }
@@ -160,7 +170,16 @@ async fn run(row: &Row, engine: Engine, tenants: u64, is_adaptive: bool) -> Outc
 
     let lost = match engine {
         Engine::Dispatcher => dispatch(sink, count, hook).await,
-        Engine::Sender => send(sink, count, hook).await,
+        // The callers wait for about a minute under the fixed limit.
+        Engine::Sender => {
+            send(
+                sink,
+                count,
+                (count * 60 / u64::from(row.seconds)).min(500),
+                hook,
+            )
+            .await
+        }
     };
 
     // The endpoint still handles the requests that have timed out.
@@ -190,14 +209,13 @@ async fn dispatch(sink: NamedSink, count: u64, hook: impl Fn(u64) -> Envelope) -
 }
 
 /// Each caller awaits its send, and starts the next.
-async fn send(sink: NamedSink, count: u64, hook: impl Fn(u64) -> Envelope) -> usize {
-    const CALLERS: usize = 500;
+async fn send(sink: NamedSink, count: u64, callers: u64, hook: impl Fn(u64) -> Envelope) -> usize {
     fastrand::seed(1);
     let routes = Arc::new(TenantRoutes::new(table([sink])));
-    let sender = Sender::for_routes(routes, "github").timeout(36_000 * SECOND);
+    let sender = Sender::for_routes(routes, "github");
 
     let next = AtomicU64::new(0);
-    let callers = (0..CALLERS).map(|_| async {
+    let callers = (0..callers).map(|_| async {
         let mut lost = 0;
         while let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|it| *it < count) {
             lost += usize::from(sender.send(hook(number)).await.is_err());

@@ -1,18 +1,22 @@
 //! The limits on a sender's requests, bytes and rate.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::plugin::{BuiltSink, Ordering};
-use dispatch_api::routes::{DeliveryOptions, NamedSink, RateLimit, RouteTable, TenantRoutes};
-use dispatch_api::{Outcome, Outgoing, Sender};
+use async_trait::async_trait;
+use dispatch_api::plugin::{HostServices, InterceptedSink, Interceptor, Ordering};
+use dispatch_api::routes::{DeliveryOptions, RateLimit, TenantRoutes};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Outgoing, Sender, Sink};
 use futures_util::future::try_join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::queue::{Queue, ROUND_TRIP, message};
 use crate::endpoints::model::{ANY, Endpoint, Model};
-use crate::support::{NEVER, SECOND, Scripted, declaring, hook, named, stored, table, with_files};
+use crate::support::{
+    NEVER, SECOND, Scripted, SinkResult, declaring, hook, named, stored, table, with_files,
+};
 
 #[tokio::test(start_paused = true)]
 async fn a_rate_limit_holds_for_sends_that_overlap_and_for_those_that_do_not() {
@@ -47,13 +51,18 @@ async fn a_rate_limit_holds_for_sends_that_overlap_and_for_those_that_do_not() {
 #[tokio::test(start_paused = true)]
 async fn bytes_bound_the_sends_of_a_tenant_and_of_a_sink() {
     // The tenants, the size of a body, and the deliveries at the sink.
-    for (tenants, bytes, expected) in [(1, 10, 2_000), (1, 1 << 17, 256), (4, 1 << 17, 512)] {
+    for (tenants, bytes, expected) in [
+        (1, 10, 2_500),
+        (1, 1 << 14, 2_048),
+        (1, 1 << 16, 1_024),
+        (4, 1 << 17, 768),
+    ] {
         let sink = Scripted::self_limited(Ordering::None, |_| (NEVER, stored()));
         let sender = super::sender(&sink);
         let hook = hook(0, "").with_body(vec![b' '; bytes]);
 
         let mut sends = JoinSet::new();
-        for number in 0..2_000 {
+        for number in 0..2_500 {
             let tenant = (number % tenants).to_string();
             sends.spawn(sender.send(Outgoing::from(hook.clone()).tenant(tenant)));
         }
@@ -62,33 +71,65 @@ async fn bytes_bound_the_sends_of_a_tenant_and_of_a_sink() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn busy_sinks_share_half_of_the_open_files() {
-    let endpoints = [(); 4].map(|()| Endpoint::start(Model::new(ANY, 1_000)));
-    let (all, services) = (Endpoint::start(Model::new(ANY, 1_000)), with_files(512));
-    for sinks in [endpoints.clone(), [(); 4].map(|()| all.clone())] {
-        let mut routes = table([]);
-        for (tenant, endpoint) in sinks.iter().enumerate() {
-            let sink = BuiltSink::new(declaring(endpoint.sink(), &services));
-            let sink = NamedSink::new(tenant.to_string(), sink);
-            routes = RouteTable::with_tenant(routes, tenant.to_string(), [sink]);
-        }
-        let sender = Sender::for_routes(TenantRoutes::new(routes), "github");
+/// Counts each request of the inner sink as a connection of the host.
+struct Connected(HostServices);
 
-        // Each tenant starts while the earlier ones have all the files that they can get.
+#[async_trait]
+impl Interceptor for Connected {
+    async fn deliver(
+        &self,
+        inner: &dyn Sink,
+        hook: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> SinkResult {
+        let mut connection = self.0.pooled_connections(|| ());
+        connection.record(1, 0);
+        inner.deliver(hook, ctx).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_busy_sinks_of_a_host_share_half_of_its_open_files() {
+    let (shared, services) = (Endpoint::start(Model::new(ANY, 1_000)), with_files(512));
+    let own = [(); 4].map(|()| Endpoint::start(Model::new(ANY, 1_000)));
+    for endpoints in [own.clone(), [(); 4].map(|()| shared.clone())] {
+        // Each sender starts while the earlier ones have all the files that they can get.
         let mut sends = JoinSet::new();
-        for tenant in ["0", "1", "2", "3"] {
-            let count = if tenant == "0" { 3_000 } else { 700 };
+        for (endpoint, count) in endpoints.iter().zip([4_000, 1_000, 700, 400]) {
+            let sink = InterceptedSink::new(endpoint.sink(), Connected(services.clone()));
+            let sender = Sender::from(declaring(Arc::new(sink), &services));
             sends.spawn(try_join_all(
-                (0..count).map(|it| sender.send(hook(it, tenant))),
+                (0..count).map(|it| sender.send(hook(it, "acme"))),
             ));
-            sleep(8 * SECOND).await;
+            sleep(7 * SECOND).await;
         }
         assert!(sends.join_all().await.iter().all(Result::is_ok));
     }
 
-    assert!((190..=256).contains(&all.log().peak), "{}", all.log().peak);
-    assert!(endpoints.iter().all(|it| it.log().peak >= 48));
+    // A sink may always have its first 8 requests.
+    let peak = shared.log().peak;
+    assert!((240..=256 + 3 * 8).contains(&peak), "{peak}");
+    assert!(own.iter().all(|it| it.log().peak >= 48));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_one_rate_limit_delays_no_send_to_another_sink() {
+    let sink = |event: &str, rate| {
+        let filter = serde_json::from_value(serde_json::json!({ "event_type": event })).unwrap();
+        let mut options = DeliveryOptions::default();
+        options.rate_limit = RateLimit::new(rate, NonZeroU32::MIN);
+        let sink = named(event, &Scripted::new(|_| (SECOND / 50, stored())));
+        sink.with_filter(filter).with_options(options)
+    };
+    let routes = TenantRoutes::new(table([sink("limited", 1.0), sink("free", 0.0)]));
+    let sender = Sender::for_routes(routes, "github");
+    let send = |event| sender.send(Outgoing::text("").event_type(event));
+
+    let _backlog = JoinSet::from_iter((0..100).map(|_| send("limited")));
+    sleep(SECOND / 2).await;
+    let began = Instant::now();
+    send("free").await.unwrap();
+    assert_eq!(began.elapsed(), SECOND / 50);
 }
 
 #[tokio::test(start_paused = true)]

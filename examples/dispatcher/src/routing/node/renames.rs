@@ -201,7 +201,7 @@ mod tests {
         ] {
             let catalog = Route {
                 state: State::Own,
-                members: members(&sinks(active)),
+                members: members(&sinks(active)).into_iter().collect(),
                 ..Route::default()
             };
             let renames = Renames::of_routes(vec![(catalog_id(), catalog)], &sinks(own));

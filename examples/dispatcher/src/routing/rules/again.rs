@@ -177,7 +177,8 @@ impl View {
             if filtered_at.is_empty() {
                 return Err(Unroutable::Filtered);
             }
-            let lineages = filtered_at.iter().filter_map(|id| route.lineage(id));
+            let lineages = route.lineages();
+            let lineages = filtered_at.iter().filter_map(|id| lineages.of(id));
             let successors =
                 lineages.flat_map(|lineage| Vec::from_iter(lineage.successors.all().cloned()));
             let successors = BTreeSet::from_iter(successors);
