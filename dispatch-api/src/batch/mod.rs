@@ -25,7 +25,7 @@ use self::state::{Caller, Shared, Slot, Worker, stopped};
 use crate::contract::departure::Departure;
 use crate::contract::drain::DrainReport;
 use crate::contract::error::{Outcome, SinkError};
-use crate::plugin::HostServices;
+use crate::support::open_files::FileBudget;
 use crate::support::runtime::{current_runtime, now, timeout_at};
 
 /// The load is reported to the sender at least once in this many admissions.
@@ -81,11 +81,8 @@ impl<S: BatchSender> Batcher<S> {
         }
     }
 
-    /// Raises an adaptive limit only while the [pooled connections](HostServices::pooled_connections)
-    /// of these services are within their share of open files.
-    #[must_use]
-    pub fn within_files_of(self, services: &HostServices) -> Self {
-        self.shared.state().queue.files = services.limits().files;
+    pub(crate) fn within(self, files: FileBudget) -> Self {
+        self.shared.state().queue.files = Some(files);
         self
     }
 

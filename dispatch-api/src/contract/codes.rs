@@ -2,7 +2,7 @@
 //!
 //! The documentation of [`SinkPlugin`](crate::plugin::SinkPlugin) lists them for plugin authors.
 
-use super::error::{ErrorClass, SinkError};
+use crate::contract::error::{ErrorClass, SinkError};
 use crate::support::adaptive::Signal;
 
 pub(crate) const OUT_OF_FILES: &str = "TooManyOpenFiles";

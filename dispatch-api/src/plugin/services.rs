@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::batch::{BatchSender, BatchSettings, Batcher};
 use crate::contract::capacity::{Concurrency, DEFAULT_SINK_CONCURRENCY, HostLimits};
 use crate::contract::claim::{ClaimCheck, ClaimId};
 use crate::contract::envelope::{Envelope, EnvelopeId};
@@ -343,6 +344,12 @@ impl HostServices {
     ) -> PooledConnections {
         let ledger = Arc::clone(&self.connections);
         PooledConnections::new(ledger, self.file_limit(), Arc::new(close))
+    }
+
+    /// Creates a batcher whose adaptive limit rises only while the host's
+    /// [pooled connections](Self::pooled_connections) are within their share of open files.
+    pub fn batcher<S: BatchSender>(&self, sender: S, settings: BatchSettings) -> Batcher<S> {
+        Batcher::new(sender, settings).within(self.connections.budget(self.file_limit()))
     }
 
     /// Returns one of the host's background threads, for work that must continue while the caller's

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::open_files::FileBudget;
+use crate::support::open_files::FileBudget;
 
 pub(crate) const INITIAL_LIMIT: usize = 8;
 pub(crate) const MAX_LIMIT: usize = 1_024;

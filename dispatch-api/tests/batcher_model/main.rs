@@ -26,13 +26,16 @@ mod codes;
 #[path = "../../src/contract/departure.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the model has no sender")]
 mod departure;
+#[path = "../../src/support/open_files.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the model opens no file")]
+mod open_files;
 mod runtime;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 
 /// This module and the next provide the crate paths that the batcher's source imports.
 mod support {
-    pub(crate) use crate::{adaptive, runtime};
+    pub(crate) use crate::{adaptive, open_files, runtime};
     pub(crate) mod rate_limited_log {
         pub(crate) use dispatch_api::plugin::RateLimitedLog;
     }

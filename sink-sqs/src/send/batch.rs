@@ -57,8 +57,7 @@ impl SharedBatcher {
         let Ok(queue) = services.pool().get_or_try_create(&key, || {
             Ok::<_, Infallible>(QueueBatcher {
                 name: queue.name().to_owned(),
-                batcher: Batcher::new(QueueSender::new(queue, services), settings)
-                    .within_files_of(services),
+                batcher: services.batcher(QueueSender::new(queue, services), settings),
                 sinks_built: AtomicU64::new(0),
                 in_use: Mutex::default(),
             })
