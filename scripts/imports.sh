@@ -46,7 +46,7 @@ consume contract plugin support
 routes contract field filter plugin support value
 filter contract field plugin value
 field contract
-plugin contract support value
+plugin batch contract support value
 batch contract support
 contract support
 support -
