@@ -224,7 +224,7 @@ mod tests {
             members[0].name = name.into();
             let route = Route {
                 state: State::Own,
-                members,
+                members: members.into_iter().collect(),
                 ..Route::default()
             };
             state.view_mut().active.apply(RouteChanges {
