@@ -72,30 +72,35 @@ fn a_send_in_a_full_batch_makes_at_most_16_allocations() {
 
 #[test]
 fn a_waiting_send_takes_at_most_3_kb_and_returns_it_when_dropped() {
-    const SENDS: i64 = 10_000;
+    /// As many small messages as a tenant can have in progress.
+    const SENDS: i64 = 32_768;
 
     with_queue(|runtime, queue| {
         let mut waiting = Vec::new();
-        let start_all = unconstrained(async {
-            for _ in 0..SENDS {
-                let mut send = Box::pin(queue.send("x".repeat(100)));
-                assert!(poll_immediate(&mut send).await.is_none());
-                waiting.push(send);
-            }
-        });
+        let mut start_all = || {
+            let start_all = unconstrained(async {
+                for _ in 0..SENDS {
+                    let mut send = Box::pin(queue.send("x".repeat(100)));
+                    assert!(poll_immediate(&mut send).await.is_none());
+                    waiting.push(send);
+                }
+            });
+            measure(|| runtime.block_on(start_all)).bytes_current / SENDS
+        };
 
-        let bytes = measure(|| runtime.block_on(start_all)).bytes_current / SENDS;
-        println!("{bytes} bytes per waiting send, including a body of 100");
-        assert!(bytes <= 3_000);
+        let (in_progress, bytes) = (start_all(), start_all());
+        println!("{in_progress} bytes per send in progress, and {bytes} per waiting send");
+        assert!(in_progress <= 5_000 && bytes <= 3_000);
 
         let drop_all = async {
             drop(waiting);
             // Each step also lets the runtime remove some of the cancelled tasks.
-            for _ in 0..1_000 {
+            for _ in 0..4_000 {
                 tokio::time::advance(Duration::from_millis(1)).await;
             }
         };
-        let left = bytes + measure(|| runtime.block_on(drop_all)).bytes_current / SENDS;
+        let freed = -measure(|| runtime.block_on(drop_all)).bytes_current / SENDS;
+        let left = (in_progress + bytes - freed) / 2;
         println!("{left} bytes per dropped send");
         assert!(left <= 100);
     });

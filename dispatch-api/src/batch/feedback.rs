@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::reply::Answer;
-use crate::contract::codes::signal_of;
+use crate::contract::departure::signal_of;
 use crate::support::adaptive::Signal;
 
 /// The input for the adaptive limit.

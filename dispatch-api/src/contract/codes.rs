@@ -2,9 +2,6 @@
 //!
 //! The documentation of [`SinkPlugin`](crate::plugin::SinkPlugin) lists them for plugin authors.
 
-use crate::contract::error::{ErrorClass, SinkError};
-use crate::support::adaptive::Signal;
-
 pub(crate) const OUT_OF_FILES: &str = "TooManyOpenFiles";
 
 /// What a code means to the engines.
@@ -65,16 +62,4 @@ pub(crate) fn is_deferral(code: &str) -> bool {
         CodeKind::of(code),
         CodeKind::Deferred | CodeKind::QueueFull | CodeKind::OutOfFiles
     )
-}
-
-/// What a failed request says about its destination's load, if anything.
-pub(crate) fn signal_of(error: &SinkError) -> Option<Signal> {
-    match (error.class(), CodeKind::of(error.code())) {
-        _ if is_deferral(error.code()) => None,
-        (_, CodeKind::Recalled) => None,
-        (ErrorClass::Transient, CodeKind::TimedOut) => Some(Signal::TimedOut),
-        (ErrorClass::Transient, _) => Some(Signal::Failed),
-        (ErrorClass::RetryAfter(_), _) => Some(Signal::Throttled),
-        _ => None,
-    }
 }

@@ -28,6 +28,10 @@ const RESERVE_SHARES: Load = Load {
     deliveries: 64,
     bytes: 128,
 };
+/// With few open files, those shares are too small for a lane's first requests. A lane that holds more
+/// than `SMALL_LANE` under a raised limit therefore leaves this much room, or half of the capacity.
+const ROOM_FOR_SMALL_LANES: usize = 256;
+const SMALL_LANE: usize = 2 * PREFETCH;
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
 /// together. The fast lanes keep an eighth besides the reserve, and a hanging or slow lane cannot
 /// take the share of a faster class (the Containment invariant in `scheduler`).
@@ -192,6 +196,11 @@ impl Capacity {
     /// Returns what the memory limits still let a lane claim.
     fn room(&self, sink: &str, tenant: &str) -> Load {
         let (held, mut own) = (self.held_by(sink, tenant), self.lane_limit());
+        if self.window(sink, tenant).is_raised {
+            let room = Load::room(self.max, self.held, self.held_at(sink)).deliveries;
+            let spare = room.saturating_sub(ROOM_FOR_SMALL_LANES.min(self.max.deliveries / 2)) / 2;
+            own.deliveries = own.deliveries.min(SMALL_LANE.max(held.deliveries + spare));
+        }
         own.subtract(held);
         own.min(self.shared_room(sink, held))
     }

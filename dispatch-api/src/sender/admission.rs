@@ -203,16 +203,17 @@ impl Admission {
 
 impl State {
     fn has_request(&mut self) -> bool {
-        match &mut self.limit {
-            Limit::Fixed(limit) => self.deliveries < *limit,
-            Limit::Adaptive { limit, .. } if self.deliveries >= limit.limit() => {
-                limit.reached(self.deliveries, Instant::now());
-                false
-            }
-            Limit::Adaptive { limit, files } => {
-                self.deliveries < limit.limit_within(files.as_ref())
-            }
+        let (limit, files) = match &mut self.limit {
+            Limit::Fixed(limit) => return self.deliveries < *limit,
+            Limit::Adaptive { limit, files } => (limit, files.as_ref()),
+        };
+
+        let now = Instant::now();
+        limit.expire(now);
+        if self.deliveries >= limit.limit() {
+            limit.reached(self.deliveries, now);
         }
+        self.deliveries < limit.limit_within(files)
     }
 }
 

@@ -17,6 +17,9 @@
 //! number of successes within one baseline, which is the concurrency that the destination has proved.
 //! It is not raised above its initial value while recent requests have taken 40% of the timeout.
 //!
+//! A limit that nothing has reached for 10 seconds no longer says what the destination can take. It
+//! then falls to twice the load of that time, or to its initial value.
+//!
 //! If requests repeatedly time out or are throttled, and more than one in 20 does, the limit is
 //! halved, and stays below its old value for 10 seconds unless it recovers. Other errors halve it
 //! when they exceed one in 10, because some destinations shed load with them. They leave it at its
@@ -73,6 +76,9 @@ const MAX_CEILING_TIME: Duration = Duration::from_secs(900);
 const WARY_REQUESTS: u32 = 100;
 const TIMEOUT_SHARE: f64 = 0.4;
 
+/// A raised limit is kept for this long after it was last reached.
+const UNUSED_TIME: Duration = Duration::from_secs(10);
+
 /// What is known of a destination before its first request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
@@ -126,6 +132,9 @@ pub(crate) struct AdaptiveLimit {
     raised_at: Option<Instant>,
     /// When a request last had to wait because of the limit.
     reached_at: Option<Instant>,
+    /// When the limit was last reached or cut to its use, and the most requests in flight since then.
+    used_at: Instant,
+    peak: usize,
     overload: Option<Overload>,
     /// The ceiling of an overload that followed a raise, and its time. It becomes `lasting` at the
     /// next success, which shows how long the pause was.
@@ -235,6 +244,8 @@ impl AdaptiveLimit {
             measurement: None,
             raised_at: None,
             reached_at: None,
+            used_at: now,
+            peak: 0,
             overload: None,
             suspected: None,
             lasting: None,
@@ -274,6 +285,23 @@ impl AdaptiveLimit {
         self.usable = (in_flight.max(1) as f64 / self.limit).min(1.0);
         self.period.was_limit_reached = true;
         self.reached_at = Some(now);
+        (self.used_at, self.peak) = (now, in_flight);
+    }
+
+    /// Lowers a limit that has not been needed lately. Call it before a request starts.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        let unused_for = now.saturating_duration_since(self.used_at);
+        if unused_for < UNUSED_TIME {
+            return;
+        }
+
+        // A longer time without a call had no requests.
+        let peak = std::mem::take(&mut self.peak) * usize::from(unused_for < 2 * UNUSED_TIME);
+        let needed = self.initial().max(2.0 * peak as f64);
+        for limit in [&mut self.limit, &mut self.goal, &mut self.good_limit] {
+            *limit = limit.min(needed);
+        }
+        self.used_at = now;
     }
 
     /// Records a failure that may be unrelated to the load. If they are frequent, the limit is not raised.
@@ -283,6 +311,7 @@ impl AdaptiveLimit {
 
     /// Records the result of a request. A failure does not lower the limit below `floor`.
     pub(crate) fn record(&mut self, sample: Sample, signal: Signal, floor: usize, now: Instant) {
+        self.peak = self.peak.max(sample.in_flight);
         match signal {
             Signal::Succeeded => {
                 let share = (now - sample.departed).div_duration_f64(self.bounds.timeout);
@@ -382,9 +411,15 @@ impl AdaptiveLimit {
         };
 
         let has_backlog = self.reached_at >= Some(success.departed);
+        let latency = now - success.departed;
+        let is_quick = self.baseline.is_some_and(|it| latency <= target(it));
         let requests = match self.last_timeout {
             _ if now - overload.at >= CEILING_TIME && !has_backlog => f64::INFINITY,
-            Some(timeout) => timeout.requests_in_time(success.bytes, now - success.departed),
+            // An equal request that has met no queue shows that there is room for one more.
+            Some(timeout) if is_quick && success.bytes >= timeout.bytes => {
+                (self.limit + 1.0).max(timeout.requests_in_time(success.bytes, latency))
+            }
+            Some(timeout) => timeout.requests_in_time(success.bytes, latency),
             None => return,
         };
         let requests = requests.min(INITIAL_LIMIT.min(self.bounds.initial) as f64);

@@ -13,7 +13,8 @@ use crate::support::adaptive::{AdaptiveLimit, Bounds, INITIAL_LIMIT, MAX_LIMIT, 
 const LIMIT_MEMORY: Duration = Duration::from_secs(1);
 
 impl<T> Queue<T> {
-    /// Starts the adaptive limit again if its settings have changed, or a sender has arrived.
+    /// Starts the adaptive limit again if its settings have changed or a sender has arrived, and lowers
+    /// it if it has not been needed.
     pub(super) fn configure_limit(&mut self, now: Instant) {
         let settings = &self.settings;
         let initial = match self.has_served_sender {
@@ -28,6 +29,9 @@ impl<T> Queue<T> {
 
         if bounds != self.adaptive.as_ref().map(AdaptiveLimit::bounds) {
             self.adaptive = bounds.map(|bounds| AdaptiveLimit::new(bounds, now));
+        }
+        if let Some(adaptive) = &mut self.adaptive {
+            adaptive.expire(now);
         }
     }
 

@@ -124,6 +124,11 @@ impl Limiter {
         Some(self.adaptive.as_ref()?.bounds().initial)
     }
 
+    /// Whether the adaptive limit is above its initial value.
+    pub(super) fn is_raised(&self) -> bool {
+        self.initial().is_some_and(|it| self.slots() > Some(it))
+    }
+
     pub(super) fn is_adaptive(&self) -> bool {
         self.adaptive.is_some() || self.batches.is_some_and(|batches| batches.is_adaptive)
     }

@@ -25,6 +25,8 @@ pub(in crate::dispatch) struct Window {
     /// The kind of probe that the lane's deliveries count as. It is set only while the breaker of
     /// the whole sink is open.
     pub(in crate::dispatch) probe: Option<Probe>,
+    /// Whether the adaptive limit of the lane's destination has risen above its initial value.
+    pub(in crate::dispatch) is_raised: bool,
 }
 
 impl Window {

@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 use self::model::{ANY, Endpoint, Excess, Model, Spread};
 use crate::support::{
-    SECOND, block_on_paused, declaring, default_settings, hook, in_parallel, seeds, services,
-    start_with, table, with_files,
+    SECOND, Scripted, block_on_paused, declaring, default_settings, hook, in_parallel, seeds,
+    services, start_with, stored, table, with_files,
 };
 use crate::test_size::sized;
 
@@ -288,5 +288,48 @@ async fn a_burst_of_sends_to_eight_workers_neither_fails_nor_arrives_twice() {
         assert!(join_all(sends).await.iter().all(Result::is_ok));
         sleep(60 * SECOND).await;
         assert_eq!(endpoint.log().stored as u64, count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_after_light_traffic_or_none_starts_at_the_initial_limit() {
+    for engine in [Engine::Dispatcher, Engine::Sender] {
+        for gap in [SECOND, 45 * SECOND] {
+            let scripted = Scripted::new(|_| (SECOND / 2, stored()));
+            let routes = || {
+                table([NamedSink::new(
+                    "main",
+                    BuiltSink::new(declaring(
+                        Arc::<Scripted>::clone(&scripted),
+                        &with_files(8_192),
+                    )),
+                )])
+            };
+            let services = services().with_adaptive_concurrency(true);
+            let running = start_with(services, MemoryOutbox::new(), default_settings(), routes());
+            let sender = Sender::for_routes(TenantRoutes::new(routes()), "github");
+            let next = AtomicU64::new(0);
+            let submit = |count| {
+                for hook in (0..count).map(|_| hook(next.fetch_add(1, Relaxed), "acme")) {
+                    match engine {
+                        Engine::Dispatcher => running.outbox.push(&hook, ["main"]),
+                        Engine::Sender => drop(tokio::spawn(sender.send(hook))),
+                    }
+                }
+            };
+
+            submit(500);
+            sleep(5 * SECOND).await;
+            assert_eq!(scripted.calls().len(), 500, "{engine:?}");
+            for _ in 0..45 / gap.as_secs() {
+                submit(1);
+                sleep(gap).await;
+            }
+
+            let before = scripted.calls().len();
+            submit(300);
+            sleep(SECOND / 4).await;
+            assert_eq!(scripted.calls().len() - before, 8, "{engine:?}, {gap:?}");
+        }
     }
 }

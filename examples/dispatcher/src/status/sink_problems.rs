@@ -239,7 +239,7 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
         LimitedBy::RateLimit => ("rate_limit", "Raise it, if the destination allows that."),
         LimitedBy::Concurrency if worst.findings.is_adaptive => (
             "concurrency",
-            "The limit adapts, and more requests would only queue: speed up the destination.",
+            "The limit adapts to the destination. If it does not rise, speed up the destination.",
         ),
         LimitedBy::Concurrency => (
             "concurrency",

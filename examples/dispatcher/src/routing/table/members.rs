@@ -5,13 +5,71 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
+use dispatch_api::__private::SinkOutline;
+use dispatch_api::filter::Filter;
 use serde::{Deserialize, Serialize};
 
-use super::route::Member;
 use crate::model::SinkId;
 
 /// Up to this many members are searched instead of indexed.
 const MAX_SEARCHED: usize = 16;
+
+/// A sink at its place in a route. [`SinkOutline`] describes the fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Member {
+    pub(crate) id: SinkId,
+    pub(crate) name: Arc<str>,
+    pub(crate) destination: Option<Arc<str>>,
+    pub(crate) filter: Option<Filter>,
+    pub(crate) keeps_order: bool,
+    pub(crate) is_strict: bool,
+    /// Not stored, because it is derived from secrets.
+    #[serde(skip)]
+    pub(crate) instance: Option<u64>,
+}
+
+/// An unknown destination equals every other.
+pub(crate) fn may_be_equal(one: Option<&Arc<str>>, other: Option<&Arc<str>>) -> bool {
+    one.zip(other).is_none_or(|(one, other)| one == other)
+}
+
+impl Member {
+    /// Whether both have the same name and destination.
+    pub(crate) fn is_same_sink(&self, other: &Self) -> bool {
+        self.name == other.name
+            && may_be_equal(self.destination.as_ref(), other.destination.as_ref())
+    }
+
+    pub(crate) fn has_destination_of(&self, other: &Self) -> bool {
+        self.is_same_sink(other)
+            || self.destination.is_some() && self.destination == other.destination
+    }
+
+    /// Whether `self`, a node's own sink, is as the store has it.
+    pub(crate) fn is_defined_as(&self, stored: &Self) -> bool {
+        let has_same_order =
+            (self.keeps_order, self.is_strict) == (stored.keeps_order, stored.is_strict);
+        self.name == stored.name
+            && self.filter == stored.filter
+            && (self.destination.is_none() || self.destination == stored.destination)
+            && (self.instance.is_none() || has_same_order)
+    }
+}
+
+impl From<SinkOutline> for Member {
+    fn from(sink: SinkOutline) -> Self {
+        Self {
+            id: SinkId::first_named(&sink.name),
+            name: sink.name,
+            destination: sink.destination,
+            filter: sink.filter,
+            keeps_order: sink.keeps_order,
+            is_strict: sink.is_strict,
+            instance: sink.instance,
+        }
+    }
+}
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
