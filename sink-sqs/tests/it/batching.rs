@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dispatch_api::plugin::{DrainReport, HostServices};
-use dispatch_api::{Outcome, Sink as _};
+use dispatch_api::plugin::{DrainReport, HostServices, InterceptedSink, Interceptor};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sender, Sink, SinkError};
 use futures_util::future::join_all;
 use sink_sqs::{HttpOptions, SinkOptions, SqsSink};
 use sink_testkit::sqs::{Answer, Fault, Operation, SqsServer};
@@ -46,19 +46,34 @@ async fn a_413_is_cut_in_two_and_a_lone_message_that_gets_one_is_too_large() {
 }
 
 #[tokio::test]
-async fn throttled_entries_share_their_jitter_only_at_an_applications_sink() {
+async fn throttled_entries_share_their_jitter_only_if_their_callers_wait() {
+    /// Keeps the sender from retrying, and reports the class of the error as a text.
+    struct Final;
+
+    #[async_trait::async_trait]
+    impl Interceptor for Final {
+        async fn deliver(
+            &self,
+            inner: &dyn Sink,
+            hook: &Envelope,
+            ctx: &DeliveryContext,
+        ) -> Result<Receipt, SinkError> {
+            let class = inner.deliver(hook, ctx).await.unwrap_err().class();
+            Err(SinkError::permanent("Final", format!("{class:?}")))
+        }
+    }
+
     let bench = Bench::standard().await;
     bench.fault(Fault::answer(Answer::new(http::StatusCode::TOO_MANY_REQUESTS)).always());
-    let (url, services) = (
-        bench.server.queue_url(QUEUE),
-        HostServices::new().with_seed(1),
-    );
-    let application = SqsSink::for_queue_with(&url, config(&url), &services).unwrap();
+    let options = config(&bench.server.queue_url(QUEUE));
+    let sink = Arc::new(sink_of(options, &HostServices::new().with_seed(1)));
+    let sink: Arc<dyn Sink> = Arc::new(InterceptedSink::new(sink, Final));
+    let (sender, hooks, ctx) = (Sender::from(Arc::clone(&sink)), ten(), attempt(1));
 
-    for (sink, distinct) in [(sink_of(config(&url), &services), 10), (application, 1)] {
-        let (hooks, ctx) = (ten(), attempt(1));
-        let answers = join_all(hooks.iter().map(|hook| sink.deliver(hook, &ctx))).await;
-        let mut delays = Vec::from_iter(answers.into_iter().map(|it| it.unwrap_err().class()));
+    let background = join_all(hooks.iter().map(|hook| sink.deliver(hook, &ctx))).await;
+    let awaited = join_all(hooks.iter().map(|hook| sender.send(hook.clone()))).await;
+    for (answers, distinct) in [(background, 10), (awaited, 1)] {
+        let mut delays = Vec::from_iter(answers.into_iter().map(|it| it.unwrap_err().to_string()));
         delays.dedup();
         assert_eq!(delays.len(), distinct, "{delays:?}");
     }
