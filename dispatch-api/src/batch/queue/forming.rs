@@ -77,6 +77,7 @@ impl<T> Queue<T> {
         }
 
         self.requests += 1;
+        self.request_bytes += bytes;
         self.last_batch_at = Some(now);
         reserved.in_flight = self.requests;
         Batch {

@@ -11,6 +11,9 @@ use crate::support::adaptive::{AdaptiveLimit, Bounds, INITIAL_LIMIT, MAX_LIMIT, 
 
 /// The concurrency limit is reported as reached for this long after a full batch had to wait.
 const LIMIT_MEMORY: Duration = Duration::from_secs(1);
+/// Fewer bytes than this in flight fill no uplink. They do not wait for a limit that timeouts have
+/// lowered, or small requests to a silent destination would time out one after another.
+const LIGHT_BYTES: usize = 32 << 10;
 
 impl<T> Queue<T> {
     /// Starts the adaptive limit again if its settings have changed or a sender has arrived, and lowers
@@ -40,6 +43,12 @@ impl<T> Queue<T> {
             Some(adaptive) => adaptive.limit_within(self.files.as_ref()),
             None => self.settings.max_inflight.get(),
         }
+    }
+
+    /// Whether another request may start.
+    pub(super) fn has_slot(&self) -> bool {
+        let is_light = self.adaptive.is_some() && self.request_bytes < LIGHT_BYTES;
+        self.requests < self.limit() || (is_light && self.requests < INITIAL_LIMIT)
     }
 
     pub(super) fn batch_limit(&self, now: Instant) -> BatchLimit {
@@ -84,6 +93,7 @@ impl<T> Queue<T> {
         }
 
         self.requests -= 1;
+        self.request_bytes -= reserved.bytes;
     }
 }
 

@@ -175,6 +175,8 @@ pub(super) struct Queue<T> {
     gathering: BTreeMap<GatheringId, LaneKey>,
     gatherings: u64,
     requests: usize,
+    /// The total size of those requests.
+    request_bytes: usize,
     adaptive: Option<AdaptiveLimit>,
     pub(super) files: Option<FileBudget>,
     /// When a full batch last had to wait for a request to end.
@@ -204,6 +206,7 @@ impl<T> Queue<T> {
             gathering: BTreeMap::new(),
             gatherings: 0,
             requests: 0,
+            request_bytes: 0,
             adaptive: None,
             files: None,
             limit_reached_at: None,
@@ -284,8 +287,8 @@ impl<T> Queue<T> {
 
         let has_gathered = locked && self.end_gathering_if_complete(&key);
         let may_be_due = has_gathered || (is_awaited && self.awaited == 1);
-        let wakes_worker = self.requests < self.limit()
-            && (may_be_due || self.ready.entries == 1 || self.is_full());
+        let wakes_worker =
+            self.has_slot() && (may_be_due || self.ready.entries == 1 || self.is_full());
         Ok(Admitted {
             id: EntryId { lane: key, number },
             wakes_worker,
@@ -386,7 +389,7 @@ impl<T> Queue<T> {
             return Next::Send(self.form_direct(key, now));
         }
 
-        if self.requests >= self.limit() {
+        if !self.has_slot() {
             return Next::Wait(None);
         }
         let Some((&number, key)) = self.heads.first_key_value() else {
