@@ -61,7 +61,7 @@ impl Queue {
     /// Returns a sink at which a tenant's sends wait once it has this many in progress.
     pub(super) fn sink_for(&self, ordering: Ordering, per_tenant: usize) -> Arc<dyn Sink> {
         self.sink_with(ordering, |it| {
-            it.awaited.as_mut().unwrap().queue_max_tenant_entries = per_tenant
+            it.awaited.as_mut().unwrap().queue_max_tenant_entries = per_tenant;
         })
     }
 
