@@ -275,6 +275,24 @@ fn the_default_limit_harms_no_random_endpoint() {
     check(seeds(sized(0..1, 0..12)).map(random));
 }
 
+/// The requests that are in flight at that moment time out, whatever the limit does afterwards.
+#[test]
+fn an_endpoint_that_loses_most_workers_gets_at_most_one_round_of_duplicates() {
+    for engine in [Engine::Dispatcher, Engine::Sender] {
+        for remaining in [2, 4, 32] {
+            let row = Row {
+                seconds: 400,
+                ..row(Model::new(128, 500).shrinking(remaining))
+            };
+            let outcome = block_on_paused(run(&row, engine, 1, true));
+            assert!(
+                outcome.lost == 0 && outcome.duplicates <= 2 * row.model.workers,
+                "{engine:?}, {remaining} workers: {outcome:?}"
+            );
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_sends_to_eight_workers_neither_fails_nor_arrives_twice() {
     for (batches, count) in [(false, 5_000), (true, sized(5_000, 20_000))] {

@@ -30,6 +30,8 @@ pub(crate) struct Model {
     pub(crate) excess: Excess,
     /// From second 20 on, a request takes this many times as long.
     pub(crate) slowdown: u32,
+    /// From second 20 on, only this many of its workers remain.
+    pub(crate) remaining: Option<usize>,
     /// The seconds in which it fails whatever its load.
     pub(crate) outage: Range<u64>,
     /// Whether requests hang during the outage, instead of failing at once.
@@ -70,6 +72,7 @@ impl Model {
             spread: Spread::None,
             excess: Excess::Queues,
             slowdown: 1,
+            remaining: None,
             outage: 0..0,
             hangs: false,
         }
@@ -85,6 +88,11 @@ impl Model {
 
     pub(crate) fn slowing(self, slowdown: u32) -> Self {
         Self { slowdown, ..self }
+    }
+
+    pub(crate) fn shrinking(self, workers: usize) -> Self {
+        let remaining = Some(workers);
+        Self { remaining, ..self }
     }
 
     pub(crate) fn outage(self, outage: Range<u64>) -> Self {
@@ -133,12 +141,22 @@ pub(crate) struct Response {
 
 impl Endpoint {
     pub(crate) fn start(model: Model) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             workers: Semaphore::new(model.workers),
             model,
             began: Instant::now(),
             log: Mutex::default(),
-        }))
+        });
+
+        if let Some(remaining) = shared.model.remaining {
+            let shared = Arc::clone(&shared);
+            tokio::spawn(async move {
+                sleep(20 * SECOND).await;
+                let lost = u32::try_from(shared.model.workers - remaining).unwrap();
+                shared.workers.acquire_many(lost).await.unwrap().forget();
+            });
+        }
+        Self(shared)
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
