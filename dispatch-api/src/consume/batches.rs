@@ -5,7 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::task::Retry;
+use bytes::Bytes;
+
+use super::settling::Retry;
 use crate::contract::source::delivery::Delivery;
 
 /// The deliveries of one group that go back to the broker.
@@ -23,32 +25,32 @@ struct GroupBatch {
 }
 
 #[derive(Default)]
-pub(super) struct Batches(HashMap<String, GroupBatch>);
+pub(super) struct Batches(HashMap<Bytes, GroupBatch>);
 
 impl Batches {
-    pub(super) fn settlement_started(&mut self, group: &str) {
+    pub(super) fn settlement_started(&mut self, group: &Bytes) {
         self.batch(group).settling += 1;
     }
 
-    pub(super) fn settlement_ended(&mut self, group: &str) {
+    pub(super) fn settlement_ended(&mut self, group: &Bytes) {
         if let Some(batch) = self.0.get_mut(group) {
             batch.settling -= 1;
         }
     }
 
-    pub(super) fn releases(&mut self, group: &str) -> &mut Releases {
+    pub(super) fn releases(&mut self, group: &Bytes) -> &mut Releases {
         &mut self.batch(group).releases
     }
 
     /// Forgets the group and returns its releases, unless a settlement is in progress.
-    pub(super) fn take_settled(&mut self, group: &str) -> Option<Releases> {
+    pub(super) fn take_settled(&mut self, group: &Bytes) -> Option<Releases> {
         if self.0.get(group)?.settling > 0 {
             return None;
         }
         self.0.remove(group).map(|batch| batch.releases)
     }
 
-    fn batch(&mut self, group: &str) -> &mut GroupBatch {
-        self.0.entry(group.to_owned()).or_default()
+    fn batch(&mut self, group: &Bytes) -> &mut GroupBatch {
+        self.0.entry(group.clone()).or_default()
     }
 }

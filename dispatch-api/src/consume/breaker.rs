@@ -24,8 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::broker::{Broker, Order};
 use crate::contract::source::delivery::Received;
+use crate::contract::source::properties::{GroupOrder, Properties};
 
 /// The number of consecutive messages that must fail their first delivery to open the breaker.
 const FAILURES_TO_OPEN: usize = 5;
@@ -224,7 +224,7 @@ impl Breaker {
     }
 
     /// Records the start of a handler. The ticket must be passed to [`finish`](Self::finish).
-    pub(super) fn start(&mut self, received: &Received, broker: Broker) -> Ticket {
+    pub(super) fn start(&mut self, received: &Received, broker: Properties) -> Ticket {
         self.last_ticket.0 += 1;
         let ticket = self.last_ticket;
 
@@ -235,7 +235,7 @@ impl Breaker {
                 // one that has released the rest of a failed batch. Any message that has not failed
                 // here yet then counts as a first delivery.
                 let may_be_unhandled =
-                    !self.has_succeeded || broker.order == Order::LockedInBatches;
+                    !self.has_succeeded || broker.order == GroupOrder::LockedInBatches;
                 let is_new = may_be_unhandled && !first.has_failed(&message);
                 first.take_released(&message) || is_new
             };
@@ -415,7 +415,7 @@ mod tests {
         fn start(&mut self, count: Option<u32>) -> Ticket {
             let received = Received::new("", "", Lease::unlimited()).with_redelivery_count(count);
             self.breaker.received();
-            self.breaker.start(&received, Broker::default())
+            self.breaker.start(&received, Properties::default())
         }
 
         /// Handles one delivery per letter, and returns whether the breaker is open.

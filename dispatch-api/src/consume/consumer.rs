@@ -34,14 +34,13 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// ```no_run
 /// use dispatch_api::consume::{Consumer, Received};
 /// use sink_sqs::SqsQueue;
-/// use std::time::Duration;
 ///
 /// # #[derive(Clone)] struct Shop;
 /// # impl Shop { async fn ship(&self, _: String) -> std::io::Result<()> { Ok(()) } }
 /// # async fn consume(url: &str, shop: Shop) -> Result<(), Box<dyn std::error::Error>> {
 /// let queue = SqsQueue::for_queue(url)?;
 /// let handler = async move |received: Received| Ok(shop.ship(received.json()?).await?);
-/// let consumer = Consumer::default().concurrency(100).retry_pause(Duration::from_secs(30));
+/// let consumer = Consumer::default().concurrency(100);
 /// consumer.run_until(queue, handler, tokio::signal::ctrl_c()).await?;
 /// # Ok(()) }
 /// ```
@@ -56,20 +55,22 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///
 /// # Behavior
 ///
-/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. A receive
-///   reserves a free handler for each message that it requests, so nothing is prefetched.
-///   Settlements run concurrently with the handlers, up to ten per handler.
+/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. Receives and
+///   settlements run beside them.
+/// - Under a backlog, the consumer prefetches as many messages as its handlers finish in two round
+///   trips to the broker, and at most nine per handler. It prefetches none for handlers that take
+///   over a second, or if a message may have [fewer than three attempts](super::Properties::attempt_limit).
+///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
+///   other consumers. That release, or a crash, costs a prefetched message one attempt.
 /// - An empty queue has one open receive. If the subscription has a
-///   [limit per receive](Subscription::max_receive), each prompt response with messages allows one
-///   more, up to 64, and each poll that had to wait one fewer.
+///   [limit per receive](super::Properties::max_receive), each prompt response with messages allows
+///   one more, up to 64, and each poll that had to wait one fewer.
 /// - Under a backlog, a free handler waits for others so that receives are fuller. It waits for at
 ///   most 2 ms plus an eighth of the time that it has just run, and never for over a second.
-/// - For an [ordered](Subscription::is_ordered) subscription, the deliveries of one group are
-///   handled one at a time and in order, and different groups concurrently. When a delivery is to
-///   be redelivered, the other received deliveries of its group are released unhandled. If the
-///   broker [does not lock groups](Subscription::locks_groups), so are those that a receive in
-///   progress returns. A retry that is stored [as a copy](Subscription::retries_as_copies) releases
-///   nothing if [acknowledgements overlap](Subscription::overlaps_acks).
+/// - For an [ordered](super::GroupOrder) subscription, the deliveries of one group are handled one
+///   at a time and in order, and different groups concurrently. When a delivery is to be
+///   redelivered, the later deliveries of its group are released unhandled, so that they follow it
+///   again. A retry that is stored [as a copy](super::Properties::retries_as_copies) goes behind them.
 /// - If a handler panics or times out, its message is redelivered after a
 ///   [backoff](ConsumerSettings::retry_later) that grows with the delivery count.
 /// - A failed receive is retried after a backoff that doubles up to
@@ -80,7 +81,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///
 /// # Batches of a group
 ///
-/// These rules differ if the subscription [batches groups](Subscription::batches_groups):
+/// These rules differ if the subscription [batches groups](super::GroupOrder::LockedInBatches):
 ///
 /// - Each free handler requests a full receive. Messages of further groups wait for a handler.
 /// - A group's next handler starts without waiting for the previous acknowledgement. If that fails,
@@ -104,7 +105,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held.
 /// - It holds nothing, and receives only probes, if the five failures were all last attempts, and
 ///   either first deliveries or before the consumer's first success. The same applies
-///   once other consumers seem to succeed: a [locked group](Subscription::locks_groups) whose
+///   once other consumers seem to succeed: a [locked group](super::GroupOrder::Locked) whose
 ///   message failed its first attempt here delivers a later message, which fails too.
 /// - At an interval that doubles from 2 to 55 seconds, it settles the oldest held delivery and can
 ///   receive one message as a probe. If nothing has arrived since the last probe, it settles twice as
@@ -124,8 +125,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// # Shutdown
 ///
 /// The consumer starts no more receives. It waits for the open receives, which takes up to the
-/// source's wait time. It handles the deliveries that they return, because releasing those would
-/// cost each message an attempt. A log-based broker does not count attempts, so with such a broker
+/// source's wait time. It handles the deliveries that they return, and the prefetched ones, because
+/// releasing those would cost each message an attempt. A log-based broker does not count attempts, so with such a broker
 /// the consumer releases the deliveries instead. Deliveries that are waiting behind another of
 /// their group are released too. If the broker locks groups, that happens only once the receives
 /// have ended, and the groups are handled until then, so that a restart does not pause them. A group
@@ -133,7 +134,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// [last attempt](super::Received::is_last_attempt) that a release would dead-letter is handled
 /// instead, which can prolong the shutdown until its deadline.
 ///
-/// At the deadline, running handlers and open receives are dropped, and the deliveries are
+/// No handler starts after the deadline. At that time, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have
 /// ended at the broker. Otherwise one of those receives could take a message and cost it a second
 /// attempt. Finally, the subscription is closed. The report accounts for every delivery.
@@ -170,14 +171,15 @@ impl Consumer {
     }
 
     /// Sets the delay before a failed message's second attempt. It doubles with each further
-    /// attempt, up to [`max_retry_pause`](ConsumerSettings::max_retry_pause). Default: 1 second.
+    /// attempt, up to [`max_retry_pause`](ConsumerSettings::max_retry_pause).
     ///
-    /// This delay decides how long an outage a message survives. Five attempts last for 15 seconds
-    /// with the default, and for 7.5 minutes with 30 seconds. The consumer warns when it starts if
-    /// the default would use up the queue's attempts in under a minute.
+    /// This delay decides how long an outage a message survives. For [`Consumer::default`], it suits
+    /// the queue's limit on attempts: it is 60 seconds for two attempts, 30 seconds for three to six,
+    /// and otherwise one second. Five attempts thus last for 7.5 minutes.
     #[must_use]
     pub fn retry_pause(mut self, pause: Duration) -> Self {
         self.shared.settings.retry_pause = pause;
+        self.shared.settings.extends_retry_pause = false;
         self
     }
 
@@ -327,22 +329,21 @@ impl Consumer {
         stop: Stop,
     ) -> ConsumerReport {
         let span = tracing::error_span!("consumer", source = subscription.name());
-        let planned = origin.as_ref().and_then(|origin| origin.plan.max_attempts);
-        if let Some(max_attempts) = subscription.attempt_limit().or(planned) {
-            span.in_scope(|| self.shared.settings.warn_of_short_retries(max_attempts));
-        }
-
-        Driver::new(&self.shared, subscription, origin, outage, handler)
-            .run(stop)
+        Driver::new(&self.shared, subscription, origin, outage, handler, stop)
+            .run()
             .instrument(span)
             .await
     }
 }
 
-/// A consumer with the default [`ConsumerSettings`].
+/// A consumer with the default [`ConsumerSettings`], and a [retry delay](Self::retry_pause) that suits
+/// its queue.
 impl Default for Consumer {
     fn default() -> Self {
-        Self::new(ConsumerSettings::default())
+        Self::new(ConsumerSettings {
+            extends_retry_pause: true,
+            ..ConsumerSettings::default()
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -10,13 +10,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::deliveries::Deliveries;
+use super::deliveries::{Deliveries, Sleep};
 use super::handler::{Handler, Observer};
 use super::health::ConsumerHealth;
 use super::intake::Next;
 use super::outage::{Outage, is_lasting};
 use super::settings::{ConsumerReport, ConsumerSettings};
 use super::shared::Shared;
+use super::workers::{Workers, lock};
 use crate::contract::panics::catch_recorder_panic;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::error::SourceError;
@@ -28,6 +29,8 @@ const UNTIL_EMPTY_WAIT: Duration = Duration::from_secs(2);
 /// The number of empty responses in a row that show an empty queue. SQS can return one although it
 /// has messages.
 const EMPTY_RESPONSES: usize = 2;
+/// A log retries and commits in the background, so its status can change without any other event.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a receive, with its start time and requested size.
 struct Response {
@@ -69,8 +72,12 @@ pub(super) struct Driver<H> {
     /// The health that was last reported to the observer.
     health: ConsumerHealth,
     published_health: watch::Sender<ConsumerHealth>,
+    /// The health of the deliveries alone, as it was when `health` was determined.
+    own_health: ConsumerHealth,
+    status_at: Instant,
     has_call_timed_out: watch::Receiver<bool>,
-    deliveries: Deliveries<H>,
+    deliveries: Arc<Mutex<Deliveries>>,
+    workers: Arc<Workers<H>>,
     receiving: FuturesUnordered<BoxFuture<'static, Response>>,
     /// The attempt to reopen the source, if one is in progress. The set has at most one entry.
     opening: FuturesUnordered<Opening>,
@@ -83,9 +90,15 @@ impl<H: Handler> Driver<H> {
         origin: Option<Origin>,
         outage: Outage,
         handler: H,
+        stop: Stop,
     ) -> Self {
+        let planned_attempts = origin.as_ref().and_then(|it| it.plan.max_attempts);
+        let deliveries = Deliveries::new(consumer, subscription.properties(), planned_attempts);
+        let deliveries = Arc::new(Mutex::new(deliveries));
+
         Self {
-            deliveries: Deliveries::new(consumer, &*subscription, handler),
+            workers: Arc::new(Workers::new(consumer, &deliveries, handler, stop)),
+            deliveries,
             settings: consumer.settings.clone(),
             observer: Arc::clone(&consumer.observer),
             subscription,
@@ -95,6 +108,8 @@ impl<H: Handler> Driver<H> {
             is_stale: false,
             empty_responses: 0,
             health: ConsumerHealth::NotConsuming,
+            own_health: ConsumerHealth::Ok,
+            status_at: Instant::now(),
             published_health: consumer.health.clone(),
             has_call_timed_out: consumer.has_call_timed_out.subscribe(),
             receiving: FuturesUnordered::new(),
@@ -102,11 +117,11 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    pub(super) async fn run(mut self, stop: Stop) -> ConsumerReport {
-        let mut stop_changed = stop.watch();
+    pub(super) async fn run(mut self) -> ConsumerReport {
+        let workers = Arc::clone(&self.workers);
+        let mut stop_changed = workers.stop.watch();
         let mut timer = pin!(sleep_until(Instant::now()));
-        let overruns = self.deliveries.overruns();
-        let mut overruns = pin!(overruns.watch());
+        let mut overruns = pin!(workers.overruns.watch());
         self.opened();
 
         loop {
@@ -114,15 +129,15 @@ impl<H: Handler> Driver<H> {
             let requested = *stop_changed.borrow_and_update();
             let deadline = requested.and_then(|deadline| self.stop_by(deadline, now));
 
-            let due = self.deliveries.advance(now);
-            self.deliveries.delegate_limit(&*self.subscription);
+            self.advance(now);
             self.report_health();
             let next_receive = self.start_receives(now);
-            if self.is_ending() && self.receiving.is_empty() && self.deliveries.are_finished() {
+            if self.is_ending() && self.receiving.is_empty() && self.deliveries().are_finished() {
                 break;
             }
 
-            let wake_at = [deadline, due, next_receive].into_iter().flatten().min();
+            let next_status = self.next_status(now);
+            let wake_at = self.sleep([deadline, next_receive, next_status], now);
             if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
                 timer.as_mut().reset(at);
             }
@@ -130,7 +145,7 @@ impl<H: Handler> Driver<H> {
                 biased;
                 Ok(()) = stop_changed.changed() => {}
                 Some(response) = self.receiving.next() => self.received(response),
-                () = self.deliveries.next_event() => {}
+                () = workers.changed.notified() => {}
                 Some(opened) = self.opening.next() => match opened {
                     Ok(subscription) => {
                         self.subscription = subscription;
@@ -147,7 +162,55 @@ impl<H: Handler> Driver<H> {
         self.subscription.close().await;
         self.outage.set_consuming(false);
         self.report_health();
-        self.deliveries.tally.report
+
+        let failed_acks = self.subscription.status().failed_acks;
+        let mut deliveries = self.deliveries();
+        deliveries.tally.acks_failed(failed_acks);
+        deliveries.tally.report
+    }
+
+    fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
+        lock(&self.deliveries)
+    }
+
+    /// Applies the timers, and starts the handlers and the settlements that are due.
+    fn advance(&mut self, now: Instant) {
+        let mut deliveries = self.deliveries();
+        deliveries.set_sleep(None);
+        deliveries.advance(now);
+        let limit = deliveries.source_limit();
+        self.workers.carry_out(&self.deliveries, deliveries, now);
+
+        let is_delegated = self.subscription.limit_unsettled(limit);
+        self.deliveries().set_limit_delegated(is_delegated);
+    }
+
+    fn next_status(&mut self, now: Instant) -> Option<Instant> {
+        if self.status_at <= now {
+            self.status_at = now + STATUS_INTERVAL;
+        }
+        Some(self.status_at).filter(|_| self.subscription.properties().order.is_log())
+    }
+
+    /// Lets the workers wake the loop from now on, and returns when it must wake by itself.
+    fn sleep(&self, times: [Option<Instant>; 3], now: Instant) -> Option<Instant> {
+        let mut deliveries = self.deliveries();
+        let timers = times.into_iter().chain([deliveries.next_timer(now)]);
+        let until = timers.flatten().min();
+        let may_receive = !self.is_ending() && !self.is_stale && now >= self.outage.not_before;
+        deliveries.set_sleep(Some(Sleep {
+            until,
+            health: self.own_health,
+            is_healthy: self.health == ConsumerHealth::Ok,
+            may_receive,
+            is_ending: self.is_ending() && self.receiving.is_empty(),
+        }));
+
+        // A worker may have changed the deliveries since the loop last read them.
+        if deliveries.has_work_for_loop(now) {
+            self.workers.changed.notify_one();
+        }
+        until
     }
 
     fn is_ending(&self) -> bool {
@@ -156,7 +219,8 @@ impl<H: Handler> Driver<H> {
 
     fn opened(&mut self) {
         self.is_stale = false;
-        self.deliveries.use_subscription(&*self.subscription);
+        let properties = self.subscription.properties();
+        self.deliveries().use_subscription(properties);
         if self.settings.until_empty {
             self.subscription.limit_wait(UNTIL_EMPTY_WAIT);
         }
@@ -170,7 +234,7 @@ impl<H: Handler> Driver<H> {
             self.subscription.begin_shutdown();
             self.log_stop(deadline.saturating_duration_since(now));
         }
-        self.deliveries.stop_by(deadline);
+        self.deliveries().stop_by(deadline);
 
         if now < deadline {
             self.phase = Phase::Stopping;
@@ -182,13 +246,14 @@ impl<H: Handler> Driver<H> {
                 self.received(response);
             }
             self.receiving.clear();
-            self.deliveries.abandon();
+            self.workers.abandon();
+            self.deliveries().abandon();
         }
         (now < deadline).then_some(deadline)
     }
 
     fn log_stop(&self, grace_period: Duration) {
-        let (handlers, receives) = (self.deliveries.handlers(), self.receiving.len());
+        let (handlers, receives) = (self.deliveries().handlers(), self.receiving.len());
         if handlers + receives > 0 && !grace_period.is_zero() {
             tracing::info!(
                 handlers,
@@ -201,16 +266,21 @@ impl<H: Handler> Driver<H> {
     }
 
     fn report_health(&mut self) {
-        let is_consuming = self.outage.is_consuming() && !self.subscription.is_stalled();
-        let health = match self.deliveries.health(is_consuming) {
+        let status = self.subscription.status();
+        let own_health = self.deliveries().health();
+        self.own_health = own_health;
+
+        let health = match own_health {
+            _ if !self.outage.is_consuming() || status.is_stalled => ConsumerHealth::NotConsuming,
             ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged
-                if self.subscription.has_pending_dead_letters() =>
+                if status.has_pending_dead_letters || status.failed_acks > 0 =>
             {
                 ConsumerHealth::SettlementsFailing
             }
             ConsumerHealth::Ok if *self.has_call_timed_out.borrow() => {
                 ConsumerHealth::NothingAcknowledged
             }
+            ConsumerHealth::Ok if status.is_blocked => ConsumerHealth::PartitionBlocked,
             health => health,
         };
         if std::mem::replace(&mut self.health, health) != health {
@@ -237,13 +307,15 @@ impl<H: Handler> Driver<H> {
         }
 
         loop {
-            let max = match self.deliveries.next_receive(now) {
+            let mut deliveries = lock(&self.deliveries);
+            let max = match deliveries.next_receive(now) {
                 Next::Receive(max) => max,
                 Next::At(at) => return Some(at),
                 Next::Later => return None,
             };
+            deliveries.receive_started(max);
+            drop(deliveries);
 
-            self.deliveries.receive_started(max);
             let subscription = Arc::clone(&self.subscription);
             self.receiving.push(Box::pin(async move {
                 Response {
@@ -269,7 +341,7 @@ impl<H: Handler> Driver<H> {
     /// Keeps a run with `until_empty` from succeeding while its dead letters are not stored.
     fn check_empty<T>(&self, deliveries: Vec<T>) -> Result<Vec<T>, SourceError> {
         let may_end = self.settings.until_empty && deliveries.is_empty();
-        if may_end && self.subscription.has_pending_dead_letters() {
+        if may_end && self.subscription.status().has_pending_dead_letters {
             let text = "the queue is not empty, because a dead letter cannot be stored";
             return Err(SourceError::transient("DeadLettersPending", text));
         }
@@ -280,13 +352,13 @@ impl<H: Handler> Driver<H> {
         let deliveries = match result.and_then(|deliveries| self.check_empty(deliveries)) {
             Ok(deliveries) => deliveries,
             Err(error) => {
-                self.deliveries.tally.report.failed_receives += 1;
+                self.deliveries().tally.report.failed_receives += 1;
                 if !self.is_ending() {
                     self.empty_responses = 0;
                 }
                 self.is_stale |= self.origin.is_some() && is_lasting(&error);
                 self.outage.receive_failed(began, &error);
-                return self.deliveries.receive_failed(max);
+                return self.deliveries().receive_failed(max);
             }
         };
         self.outage.received(began);
@@ -296,21 +368,24 @@ impl<H: Handler> Driver<H> {
             let earliest = began + self.settings.pause;
             self.outage.not_before = self.outage.not_before.max(earliest);
             let seems_empty = self.settings.until_empty
-                && self.deliveries.are_finished()
-                && self.deliveries.tally.were_redeliveries_due_at(began);
+                && self.deliveries().are_finished()
+                && self.deliveries().tally.were_redeliveries_due_at(began);
             self.empty_responses += usize::from(seems_empty);
         } else {
             self.empty_responses = 0;
         }
 
-        self.deliveries
+        self.deliveries()
             .receive_ended(max, deliveries, began.elapsed());
     }
 }
 
-/// A consumer whose future was dropped must not stay healthy.
+/// A consumer whose future was dropped cancels its handlers, and must not stay healthy. Its
+/// settlements continue, because their messages would otherwise be handled again.
 impl<H> Drop for Driver<H> {
     fn drop(&mut self) {
+        self.workers.close();
+
         if self.health != ConsumerHealth::NotConsuming {
             self.published_health
                 .send_replace(ConsumerHealth::NotConsuming);

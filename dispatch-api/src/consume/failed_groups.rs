@@ -5,13 +5,15 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::breaker::{Identity, Verdict};
 
 /// Bounds the memory if every message has its own group.
 const MAX_GROUPS: usize = 1_000;
 
 struct Failure {
-    group: String,
+    group: Bytes,
     message: Identity,
 }
 
@@ -22,7 +24,7 @@ pub(super) struct FailedGroups(VecDeque<Failure>);
 impl FailedGroups {
     /// Records a handler's result. Returns whether it is a failure in a group that has moved on
     /// from an earlier failure without this consumer.
-    pub(super) fn record(&mut self, group: &str, verdict: &Verdict) -> bool {
+    pub(super) fn record(&mut self, group: &Bytes, verdict: &Verdict) -> bool {
         if *verdict == Verdict::Success {
             self.0.clear();
         }
@@ -36,7 +38,7 @@ impl FailedGroups {
         if message.is_first_of_several() {
             self.0.truncate(MAX_GROUPS - 1);
             self.0.push_front(Failure {
-                group: group.to_owned(),
+                group: group.clone(),
                 message: message.clone(),
             });
         }

@@ -11,8 +11,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::broker::Broker;
+use bytes::Bytes;
+
 use crate::contract::source::delivery::{Delivery, Received};
+use crate::contract::source::properties::Properties;
 
 /// A delivery that waits behind an earlier delivery of its group.
 #[derive(Debug)]
@@ -40,8 +42,8 @@ pub(super) struct Groups {
     /// Whether a redelivered message is followed by the later ones again. A source that retries
     /// with copies redelivers single messages.
     is_rewound: bool,
-    busy: HashMap<String, Busy>,
-    returning: HashMap<String, Returning>,
+    busy: HashMap<Bytes, Busy>,
+    returning: HashMap<Bytes, Returning>,
 }
 
 /// A group whose first message is to be redelivered. A receive that was already open when the
@@ -66,7 +68,7 @@ pub(super) enum Admitted {
 }
 
 impl Groups {
-    pub(super) fn new(broker: Broker) -> Self {
+    pub(super) fn new(broker: Properties) -> Self {
         Self {
             are_locked: broker.order.is_locked(),
             is_rewound: !broker.retries_as_copies,
@@ -79,7 +81,7 @@ impl Groups {
     /// `receive` is the number of the receive that returned it.
     pub(super) fn admit(
         &mut self,
-        group: &str,
+        group: &Bytes,
         receive: u64,
         delivery: Box<dyn Delivery>,
     ) -> Admitted {
@@ -97,7 +99,7 @@ impl Groups {
             self.returning.remove(group);
         }
 
-        self.busy.entry(group.to_owned()).or_default().receive = receive;
+        self.busy.entry(group.clone()).or_default().receive = receive;
         Admitted::Starts(delivery)
     }
 
@@ -111,7 +113,7 @@ impl Groups {
     /// id of `first`.
     pub(super) fn restart(
         &mut self,
-        group: &str,
+        group: &Bytes,
         first: &Received,
         receives: u64,
     ) -> Vec<Box<dyn Delivery>> {
@@ -135,13 +137,13 @@ impl Groups {
                 pending_releases: behind.len(),
                 until: receives,
             };
-            self.returning.insert(group.to_owned(), returning);
+            self.returning.insert(group.clone(), returning);
         }
         behind
     }
 
     /// Records that the release of one delivery of a returning group has finished.
-    pub(super) fn release_finished(&mut self, group: &str) {
+    pub(super) fn release_finished(&mut self, group: &Bytes) {
         if let Some(returning) = self.returning.get_mut(group) {
             returning.pending_releases = returning.pending_releases.saturating_sub(1);
         }
@@ -161,7 +163,7 @@ impl Groups {
 
     /// Returns the group's next delivery, after the current one was settled. If none is waiting,
     /// the group is no longer busy.
-    pub(super) fn next(&mut self, group: &str) -> Option<Box<dyn Delivery>> {
+    pub(super) fn next(&mut self, group: &Bytes) -> Option<Box<dyn Delivery>> {
         let busy = self.busy.get_mut(group)?;
         let Some(Waiting { delivery, receive }) = busy.waiting.pop_front() else {
             self.busy.remove(group);
@@ -175,7 +177,7 @@ impl Groups {
     /// returns how many to take.
     pub(super) fn start_followers(
         &mut self,
-        group: &str,
+        group: &Bytes,
         choose: impl FnOnce(usize) -> usize,
     ) -> Vec<Received> {
         let Some(Busy {
@@ -191,12 +193,16 @@ impl Groups {
             .collect()
     }
 
-    pub(super) fn followers(&self, group: &str) -> usize {
+    pub(super) fn followers(&self, group: &Bytes) -> usize {
         self.busy.get(group).map_or(0, |busy| busy.followers.len())
     }
 
     /// Takes the first `handled` followers of a group. The others wait again.
-    pub(super) fn end_followers(&mut self, group: &str, handled: usize) -> Vec<Box<dyn Delivery>> {
+    pub(super) fn end_followers(
+        &mut self,
+        group: &Bytes,
+        handled: usize,
+    ) -> Vec<Box<dyn Delivery>> {
         let Some(Busy {
             followers, waiting, ..
         }) = self.busy.get_mut(group)
@@ -219,7 +225,7 @@ impl Groups {
     }
 
     /// Takes the deliveries that wait in one group, in order. The group stays busy.
-    pub(super) fn take_waiting_of(&mut self, group: &str) -> Vec<Box<dyn Delivery>> {
+    pub(super) fn take_waiting_of(&mut self, group: &Bytes) -> Vec<Box<dyn Delivery>> {
         let busy = self.busy.get_mut(group).into_iter();
         let waiting = busy.flat_map(|busy| busy.waiting.drain(..));
         waiting.map(|waiting| waiting.delivery).collect()
@@ -227,7 +233,7 @@ impl Groups {
 
     /// Takes the deliveries that wait in one group behind all of its last attempts, which a release
     /// would dead-letter. The group stays busy.
-    pub(super) fn take_behind_last_attempts(&mut self, group: &str) -> Vec<Box<dyn Delivery>> {
+    pub(super) fn take_behind_last_attempts(&mut self, group: &Bytes) -> Vec<Box<dyn Delivery>> {
         let Some(Busy { waiting, .. }) = self.busy.get_mut(group) else {
             return Vec::new();
         };
@@ -238,12 +244,12 @@ impl Groups {
         behind.map(|waiting| waiting.delivery).collect()
     }
 
-    pub(super) fn is_busy(&self, group: &str) -> bool {
+    pub(super) fn is_busy(&self, group: &Bytes) -> bool {
         self.busy.contains_key(group)
     }
 
     /// Returns the names of the busy groups, sorted so that a seeded run can be reproduced.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(super) fn names(&self) -> Vec<Bytes> {
         let mut names = Vec::from_iter(self.busy.keys().cloned());
         names.sort_unstable();
         names

@@ -22,12 +22,18 @@ pub enum ConsumerHealth {
     /// The [circuit breaker](super::Consumer#circuit-breaker) is open.
     BreakerOpen,
     /// The last three settlements, or the last three acknowledgements, were not confirmed, or the
-    /// source cannot store a dead letter.
+    /// source cannot store a dead letter or commit its offsets.
     SettlementsFailing,
     /// The handler has acknowledged none of the last 20 deliveries, or no delivery since the first
     /// attempt of a message that has now been dead-lettered, or no delivery since the circuit
     /// breaker reached its time limit or a call of a batch handler timed out.
+    ///
+    /// An [exempted](Received::exempt_from_breaker) message counts only once, and only among the 20.
     NothingAcknowledged,
+    /// A message that keeps failing holds back a partition. On Kafka, either the partition is paused
+    /// behind a record that is retried in place, or a record without a limit on its attempts has
+    /// failed three times. Other partitions are still consumed.
+    PartitionBlocked,
 }
 
 impl ConsumerHealth {
@@ -40,6 +46,7 @@ impl ConsumerHealth {
             Self::BreakerOpen => "breaker_open",
             Self::SettlementsFailing => "settlements_failing",
             Self::NothingAcknowledged => "nothing_acknowledged",
+            Self::PartitionBlocked => "partition_blocked",
         }
     }
 }
@@ -48,8 +55,10 @@ impl ConsumerHealth {
 #[derive(Debug, Default)]
 pub(super) struct Streaks {
     unacknowledged: u64,
-    /// A message has used all its attempts within the `unacknowledged` streak. On a quiet queue,
-    /// this is the only sign of a failing handler.
+    /// The part of `unacknowledged` that the handler has not exempted.
+    failures: u64,
+    /// A message has used all its attempts within the `failures` streak. On a quiet queue, this is
+    /// the only sign of a failing handler.
     has_dead_letter: bool,
     failed_settlements: u64,
     /// Consecutive failed acknowledgements. They are counted separately from other settlements,
@@ -60,9 +69,22 @@ pub(super) struct Streaks {
 impl Streaks {
     /// Records a handler's result. The result is counted when the handler ends and not at the
     /// settlement, because a held failure may be settled only after the handler has recovered.
-    pub(super) fn handler_ended(&mut self, settlement: Settlement) {
-        extend(&mut self.unacknowledged, settlement != Settlement::Ack);
-        self.has_dead_letter &= self.unacknowledged > 0;
+    pub(super) fn handler_ended(
+        &mut self,
+        received: &Received,
+        settlement: Settlement,
+        is_exempt: bool,
+    ) {
+        if settlement == Settlement::Ack {
+            (self.unacknowledged, self.failures) = (0, 0);
+            self.has_dead_letter = false;
+            return;
+        }
+
+        // One bad message says nothing about the handler, however often it returns.
+        let is_first = received.redelivery_count().is_none_or(|count| count <= 1);
+        self.unacknowledged += u64::from(!is_exempt || is_first);
+        self.failures += u64::from(!is_exempt);
     }
 
     /// Records the settlement of a handled delivery.
@@ -78,13 +100,11 @@ impl Streaks {
         }
         let attempts = received.redelivery_count().unwrap_or(1).max(1);
         self.has_dead_letter |=
-            received.is_dead_lettered_by(settlement) && self.unacknowledged >= attempts.into();
+            received.is_dead_lettered_by(settlement) && self.failures >= attempts.into();
     }
 
-    pub(super) fn health(&self, is_consuming: bool, breaker: &Breaker) -> ConsumerHealth {
-        if !is_consuming {
-            ConsumerHealth::NotConsuming
-        } else if breaker.is_open() {
+    pub(super) fn health(&self, breaker: &Breaker) -> ConsumerHealth {
+        if breaker.is_open() {
             ConsumerHealth::BreakerOpen
         } else if self.failed_settlements.max(self.failed_acks) >= MAX_FAILED_SETTLEMENTS {
             ConsumerHealth::SettlementsFailing

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::broker::Order;
-use crate::contract::source::Subscription;
+use crate::contract::source::properties::{GroupOrder, Properties};
 
 /// The maximum number of open receives.
 const MAX_WINDOW: usize = 64;
@@ -21,7 +20,7 @@ const MAX_IDLE: Duration = Duration::from_secs(1);
 
 /// A receive that takes longer than this has probably waited for its messages. A threshold that
 /// follows the measured latency would mistake a slower network for an idle queue.
-const MAX_PROMPT: Duration = Duration::from_secs(1);
+pub(super) const MAX_PROMPT: Duration = Duration::from_secs(1);
 
 /// When the next receive can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,12 +33,12 @@ pub(super) enum Next {
     Later,
 }
 
-/// The open receives. Each reserves a handler for every message that it may return, or one handler
-/// for a batch, which may consist of a single group.
+/// The open receives. Each reserves room for every message that it may return, or one handler for
+/// a batch, which may consist of a single group.
 #[derive(Debug)]
 pub(super) struct Intake {
-    /// The size of a full receive, or `None` if the subscription allows only one receive at a time.
-    full: Option<NonZeroUsize>,
+    /// The broker's limit on a receive, or `None` if the subscription allows only one receive at a time.
+    max: Option<NonZeroUsize>,
     /// Whether the subscription is ordered. A handler of an ordered subscription has already waited
     /// for its settlement, so it does not also wait for a fuller receive.
     is_ordered: bool,
@@ -56,17 +55,16 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) fn new(subscription: &dyn Subscription, concurrency: NonZeroUsize) -> Self {
-        let order = Order::of(subscription);
-        let single = subscription.receives_singly().then_some(NonZeroUsize::MIN);
+    pub(super) fn new(broker: Properties) -> Self {
+        let order = broker.order;
         // If the broker does not lock groups, only the order of the responses keeps a group in
         // order. An ordered subscription then cannot have concurrent receives.
-        let max = subscription.max_receive().filter(|_| !order.is_log());
+        let max = broker.max_receive.filter(|_| !order.is_log());
 
         Self {
-            full: max.or(single).map(|max| max.min(concurrency)),
-            is_ordered: order != Order::Unordered,
-            batch: max.filter(|_| order == Order::LockedInBatches),
+            max,
+            is_ordered: order != GroupOrder::Unordered,
+            batch: max.filter(|_| order == GroupOrder::LockedInBatches),
             window: 1,
             open: 0,
             reserved: 0,
@@ -80,8 +78,14 @@ impl Intake {
         self.reserved
     }
 
-    /// Returns when a receive can start, if `room` handlers are free, including the reserved ones.
-    pub(super) fn next(&mut self, room: usize, now: Instant) -> Next {
+    /// Whether no further receive can start until one has ended.
+    pub(super) fn is_full(&self) -> bool {
+        self.open >= self.max.map_or(1, |_| self.window)
+    }
+
+    /// Returns when a receive can start, if there is `room` for that many of at most `capacity`
+    /// messages in progress. The room includes what the open receives have reserved.
+    pub(super) fn next(&mut self, room: usize, capacity: NonZeroUsize, now: Instant) -> Next {
         if let Some(batch) = self.batch {
             return match self.open < room.min(self.window) {
                 true => Next::Receive(batch),
@@ -92,7 +96,7 @@ impl Intake {
         let Some(free) = NonZeroUsize::new(room.saturating_sub(self.reserved)) else {
             return Next::Later;
         };
-        match self.full {
+        match self.max.map(|max| max.min(capacity)) {
             Some(full) if free >= full && self.open < self.window => Next::Receive(full),
             _ if self.open > 0 => Next::Later,
             Some(_) if self.has_backlog && !self.is_ordered => {

@@ -35,6 +35,7 @@ pub struct LogObserver {
     breaker_open: RateLimitedLog,
     settlements_failing: RateLimitedLog,
     nothing_acknowledged: RateLimitedLog,
+    partition_blocked: RateLimitedLog,
     /// Whether a health problem has been logged and the recovery from it has not been logged yet.
     awaits_recovery: AtomicBool,
 }
@@ -136,6 +137,10 @@ impl Observer for LogObserver {
             ConsumerHealth::NothingAcknowledged => (
                 &self.nothing_acknowledged,
                 "the handler acknowledges nothing; messages are using up their attempts",
+            ),
+            ConsumerHealth::PartitionBlocked => (
+                &self.partition_blocked,
+                "a message keeps failing, and holds back its key and its partition",
             ),
         };
 

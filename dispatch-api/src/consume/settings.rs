@@ -9,7 +9,7 @@ use crate::contract::source::delivery::{Received, Settlement};
 use crate::support::rate_limit::RateLimit;
 
 const DEFAULT_RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RECOMMENDED_RETRY_PAUSE: Duration = Duration::from_secs(30);
+const MIN_EXTENDED_RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// A message's attempts should outlast an outage of this length.
 const SHORT_OUTAGE: Duration = Duration::from_secs(60);
 
@@ -17,8 +17,8 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerSettings {
-    /// The maximum number of handlers that run at once. A settlement does not count, unless its
-    /// delivery's ordered group has to wait for it, as on a FIFO queue without batches. Default 8.
+    /// The maximum number of handlers that run at once. Receives and settlements do not count.
+    /// Default 8.
     pub concurrency: NonZeroUsize,
     /// How long a handler may run. It is then cancelled, and its delivery is retried later. Default
     /// 5 minutes; `Duration::MAX` means no limit.
@@ -44,7 +44,14 @@ pub struct ConsumerSettings {
     /// It doubles with each delivery up to [`max_retry_pause`](ConsumerSettings::max_retry_pause),
     /// with up to 20% jitter. Default 1 s.
     pub retry_pause: Duration,
-    /// The maximum delay before such a redelivery. Default 15 minutes.
+    /// Whether `retry_pause` is extended if a message would otherwise use up its attempts within a
+    /// minute. It then becomes 30 seconds, or 60 seconds for two attempts. This needs a known
+    /// [limit](super::Properties::attempt_limit), and does not apply with `until_empty`.
+    ///
+    /// Default false. [`Consumer::default`](super::Consumer::default) turns it on until a
+    /// [`retry_pause`](super::Consumer::retry_pause) is set.
+    pub extends_retry_pause: bool,
+    /// The maximum delay before a redelivery. Default 15 minutes.
     pub max_retry_pause: Duration,
     /// How long the [circuit breaker](super::Consumer#circuit-breaker) may stay open. This is the
     /// longest outage that it covers, and the longest time for which it holds a failed delivery.
@@ -73,7 +80,8 @@ impl ConsumerSettings {
     pub fn retry_later(&self, received: &Received) -> Settlement {
         let attempt = received.redelivery_count().and_then(NonZeroU32::new);
         let attempt = attempt.unwrap_or(NonZeroU32::MIN);
-        let pause = exponential(self.retry_pause, self.max_retry_pause, attempt);
+        let first = self.first_pause(received.max_attempts());
+        let pause = exponential(first, self.max_retry_pause, attempt);
         // The jitter is derived from the message's id, so that messages that failed together are
         // redelivered at different times, and a test sees the same delay in every run.
         let mut hasher = DefaultHasher::new();
@@ -82,23 +90,15 @@ impl ConsumerSettings {
         Settlement::RetryAfter(jittered(pause, draw).min(self.max_retry_pause))
     }
 
-    /// Warns if a short outage would use up `max_attempts` with the default retry delay.
-    pub(super) fn warn_of_short_retries(&self, max_attempts: u32) {
+    /// Returns the delay before the second of `max_attempts` attempts, where 0 means no known limit.
+    fn first_pause(&self, max_attempts: u32) -> Duration {
         // The delay doubles, so all delays together are this multiple of the first.
         let multiple = 2_u32.saturating_pow(max_attempts.saturating_sub(1)) - 1;
-        let total = DEFAULT_RETRY_PAUSE * multiple;
-        if self.retry_pause != DEFAULT_RETRY_PAUSE || total.is_zero() || total >= SHORT_OUTAGE {
-            return;
+        let is_too_short = multiple > 0 && self.retry_pause.saturating_mul(multiple) < SHORT_OUTAGE;
+        match is_too_short && self.extends_retry_pause && !self.until_empty {
+            true => MIN_EXTENDED_RETRY_PAUSE.max(SHORT_OUTAGE / multiple),
+            false => self.retry_pause,
         }
-
-        let pause = RECOMMENDED_RETRY_PAUSE.max(SHORT_OUTAGE / multiple);
-        tracing::warn!(
-            "with the default retry delay, a failing message uses up its {max_attempts} attempts in \
-             about {} s: to outlast an outage, set retry_pause to {} s (retry_pause_ms = {})",
-            total.as_secs(),
-            pause.as_secs(),
-            pause.as_millis(),
-        );
     }
 }
 
@@ -111,6 +111,7 @@ impl Default for ConsumerSettings {
             pause: Duration::from_millis(200),
             max_pause: Duration::from_secs(30),
             retry_pause: DEFAULT_RETRY_PAUSE,
+            extends_retry_pause: false,
             max_retry_pause: Duration::from_secs(900),
             breaker_limit: Duration::ZERO,
             rate_limit: None,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::settings::ConsumerReport;
-use super::task::{Disposition, Done};
+use super::settling::{Disposition, Done};
 use crate::contract::source::delivery::Settlement;
 
 /// [`until_empty`](super::ConsumerSettings::until_empty) waits for redeliveries that are due within
@@ -33,6 +33,13 @@ impl Tally {
     /// an empty response does not show an empty queue: a message may still have been hidden.
     pub(super) fn were_redeliveries_due_at(&self, began: Instant) -> bool {
         began >= self.all_due_at
+    }
+
+    /// Corrects the report by the acknowledgements that the source has accepted, and failed to store.
+    pub(super) fn acks_failed(&mut self, count: u64) {
+        let count = count.min(self.report.acked);
+        self.report.acked -= count;
+        self.report.unsettled += count;
     }
 
     pub(super) fn record(&mut self, done: &Done, now: Instant) {

@@ -113,6 +113,10 @@ options_with_client! {
         /// How long a receive waits for a message, in milliseconds. 0 to 60000, default 20000.
         #[schemars(range(min = 0, max = 60_000))]
         pub wait_ms: Option<u64>,
+        /// Whether a source without `max_attempts` and `dead_letter` may retry a record forever. Such a
+        /// record blocks its key and, in time, its partition, while the topic's retention continues to
+        /// delete records. Default false.
+        pub retry_without_limit: Option<bool>,
     }
 }
 

@@ -54,7 +54,7 @@ impl Writer {
         }
     }
 
-    /// Creates the writer of a source's retries or dead letters, which has its own producers.
+    /// Creates the writer of a source's dead letters, which has its own producers.
     pub(crate) fn for_copies(topic: &str, client: &TopicClient, services: &HostServices) -> Self {
         let producer = |config| {
             let timeout = client.timeout;

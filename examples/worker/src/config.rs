@@ -87,7 +87,8 @@ struct RawHandler {
     /// The time between SIGTERM and SIGKILL whenever the worker ends a command. Default: 5000.
     #[schemars(range(min = 0, max = 3_600_000))]
     kill_after_ms: Option<u64>,
-    /// The first retry delay, which doubles with each attempt. Default: 1000.
+    /// The first retry delay, which doubles with each attempt. Default: 60000 if a message has two attempts,
+    /// 30000 if it has three to six, and otherwise 1000, as also with `--until-empty`.
     #[schemars(range(min = 1, max = 43_200_000))]
     retry_pause_ms: Option<u64>,
     /// The longest retry delay. Default: 900000.
@@ -329,6 +330,7 @@ fn read_source(
         Some(_) => millis(handler.timeout_ms, Duration::from_secs(60)),
     };
     settings.retry_pause = millis(handler.retry_pause_ms, settings.retry_pause);
+    settings.extends_retry_pause = handler.retry_pause_ms.is_none();
     settings.max_retry_pause = millis(handler.max_retry_pause_ms, settings.max_retry_pause);
     settings.breaker_limit = millis(handler.breaker_limit_ms, settings.breaker_limit);
 

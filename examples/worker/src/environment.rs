@@ -29,6 +29,8 @@ pub(crate) const VARIABLES: &[&str] = &[
     "DISPATCH_TRACEPARENT",
     "DISPATCH_TRACESTATE",
     "DISPATCH_GROUP",
+    "DISPATCH_KEY_HEX",
+    "DISPATCH_TOMBSTONE",
     "DISPATCH_MESSAGE_ID",
     "DISPATCH_SENT_AT",
     "DISPATCH_REDELIVERY_COUNT",
@@ -79,6 +81,7 @@ impl Environment {
             .and_then(|at| at.duration_since(UNIX_EPOCH).ok())
             .map(|at| at.as_millis().to_string());
         let count = received.redelivery_count().map(|count| count.to_string());
+        let key_hex = received.key().map(hex::encode);
         for (name, value) in [
             ("ID", hook.id.as_deref()),
             ("SOURCE_ID", hook.source_id.as_deref()),
@@ -95,6 +98,8 @@ impl Environment {
             ("TRACEPARENT", hook.traceparent.as_deref()),
             ("TRACESTATE", hook.tracestate.as_deref()),
             ("GROUP", received.group()),
+            ("KEY_HEX", key_hex.as_deref()),
+            ("TOMBSTONE", received.is_tombstone().then_some("true")),
             ("MESSAGE_ID", Some(received.id())),
             ("SENT_AT", sent_at.as_deref()),
             ("REDELIVERY_COUNT", count.as_deref()),

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Delivery, Received, SettleError, Settlement, SourceError, repeat_settlement_within,
+    AttemptLimit, Delivery, Received, SettleError, Settlement, SourceError,
+    repeat_settlement_within,
 };
 use dispatch_api::plugin::RuntimeThread;
 use tokio::time::Instant;
 
 use super::api::is_receipt_handle_gone;
-use super::redrive::AttemptLimit;
 use super::settler::{Change, QueueCalls, Settler};
 use super::visibility::{VisibilityExtender, VisibilityTimeout};
 use crate::options::whole_seconds;
@@ -134,7 +134,11 @@ impl SqsDelivery {
 
         // Making it visible again would only repeat the handler in a busy loop.
         let count = self.received.redelivery_count().unwrap_or(0);
-        if settlement != Settlement::Ack && self.context.attempt_limit.is_exceeded_by(count) {
+        let is_overdue = self
+            .context
+            .attempt_limit
+            .is_reached_by(count.saturating_sub(1));
+        if settlement != Settlement::Ack && is_overdue {
             return Err(SettleError::Refused(not_dead_lettered()));
         }
 

@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
+use dispatch_api::consume::{
+    AttemptLimit, BuiltSource, Source, SourceError, Subscription, SubscriptionPlan,
+};
 use dispatch_api::plugin::{HostServices, Problems, RateLimitedLog, read_options};
 use dispatch_api::{ErrorClass, Sender, SinkError};
 use serde_json::{Value, json};
@@ -24,7 +26,7 @@ use tokio::time::Instant;
 use self::api::SqsApi;
 pub use self::pull::Depth;
 use self::pull::Opening;
-use self::redrive::{AttemptLimit, RedrivePolicy, SourceQueue};
+use self::redrive::{RedrivePolicy, SourceQueue, attempt_limit_of};
 use self::subscription::{OpenedQueue, RECEIVE_MARGIN, SqsSubscription};
 use crate::client::Client;
 use crate::options::queue_url::QueueRef;
@@ -408,7 +410,7 @@ impl SqsQueue {
                 policy.write(api, &source).await?;
                 AttemptLimit::Max(policy.max_attempts)
             }
-            None => AttemptLimit::of_queue(&attributes),
+            None => attempt_limit_of(&attributes),
         };
 
         Ok(QueueSettings {

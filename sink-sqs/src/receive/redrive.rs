@@ -1,44 +1,22 @@
 //! Maps `max_attempts` and `dead_letter` to the queue's redrive policy.
 
 use dispatch_api::ErrorClass;
-use dispatch_api::consume::{SourceError, SubscriptionPlan};
+use dispatch_api::consume::{AttemptLimit, SourceError, SubscriptionPlan};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::api::{QueueAttributes, SqsApi};
 use crate::options::queue_url::QueueRef;
 
-/// The redrive policy in effect, whether it was declared or read from the queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AttemptLimit {
-    /// The queue has no redrive policy.
-    Unlimited,
-    /// The policy's `maxReceiveCount`.
-    Max(u32),
-    /// The policy could not be read.
-    Unknown,
-}
-
-impl AttemptLimit {
-    pub(super) fn of_queue(attributes: &QueueAttributes) -> Self {
-        let Some(policy) = attributes.redrive_policy() else {
-            return Self::Unlimited;
-        };
-        let policy = serde_json::from_str::<WirePolicy>(policy).ok();
-        policy
-            .and_then(|policy| policy.max_attempts())
-            .map_or(Self::Unknown, Self::Max)
-    }
-
-    /// Whether SQS is known to dead-letter a message after this number of receives.
-    pub(super) fn is_reached_by(self, receive_count: u32) -> bool {
-        matches!(self, Self::Max(max) if receive_count >= max)
-    }
-
-    /// Whether SQS should already have dead-lettered a message with this number of receives.
-    pub(super) fn is_exceeded_by(self, receive_count: u32) -> bool {
-        self.is_reached_by(receive_count.saturating_sub(1))
-    }
+/// Reads the limit from a queue's redrive policy.
+pub(super) fn attempt_limit_of(attributes: &QueueAttributes) -> AttemptLimit {
+    let Some(policy) = attributes.redrive_policy() else {
+        return AttemptLimit::Unlimited;
+    };
+    let policy = serde_json::from_str::<WirePolicy>(policy).ok();
+    policy
+        .and_then(|policy| policy.max_attempts())
+        .map_or(AttemptLimit::Unknown, AttemptLimit::Max)
 }
 
 /// The redrive policy that a subscription plan declares.

@@ -8,14 +8,16 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
+use dispatch_api::consume::{
+    AttemptLimit, Delivery, GroupOrder, Polled, Poller, Properties, Received, SourceError,
+    Subscription,
+};
 use dispatch_api::plugin::RuntimeThread;
 use tokio::time::Instant;
 
 use super::api::SqsApi;
 use super::attempt_ids::{OpenAttempt, ReceiveAttemptIds};
 use super::delivery::{FifoBatch, SettleContext, SqsDelivery};
-use super::redrive::AttemptLimit;
 use super::settler::{QueueCalls, Settler};
 use super::visibility::VisibilityExtender;
 use crate::options::whole_seconds;
@@ -125,27 +127,17 @@ impl Subscription for SqsSubscription {
         self.poller.receive(max).await
     }
 
-    fn is_ordered(&self) -> bool {
-        self.receiver.attempt_ids.is_some()
-    }
-
-    fn batches_groups(&self) -> bool {
-        self.receiver.queue.batches_groups
-    }
-
-    fn attempt_limit(&self) -> Option<u32> {
-        match self.receiver.queue.attempt_limit {
-            AttemptLimit::Max(attempts) => Some(attempts),
-            AttemptLimit::Unlimited | AttemptLimit::Unknown => None,
-        }
-    }
-
-    fn receives_singly(&self) -> bool {
-        self.receiver.max == 1
-    }
-
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        NonZeroUsize::new(self.receiver.max)
+    fn properties(&self) -> Properties {
+        let receiver = &self.receiver;
+        let mut properties = Properties::default();
+        properties.order = match receiver.settling.is_fifo {
+            true if receiver.queue.batches_groups => GroupOrder::LockedInBatches,
+            true => GroupOrder::Locked,
+            false => GroupOrder::Unordered,
+        };
+        properties.max_receive = NonZeroUsize::new(receiver.max);
+        properties.attempt_limit = receiver.queue.attempt_limit;
+        properties
     }
 
     fn limit_wait(&self, limit: Duration) {

@@ -1,11 +1,12 @@
 //! A `Consumer` on SQS: its requests, and how it stops.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::{
-    Consumer, ConsumerReport, ConsumerSettings, Handler, Received, Settlement, Source as _, Stop,
-    Subscription, SubscriptionPlan,
+    AttemptLimit, Consumer, ConsumerReport, ConsumerSettings, GroupOrder, Handler, Received,
+    Settlement, Source as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
 use serde_json::json;
@@ -298,18 +299,22 @@ async fn with_fifo_batches(queue: &Consuming) -> Arc<dyn Subscription> {
 
 #[tokio::test]
 async fn fifo_batches_need_a_fifo_queue_whose_policy_is_readable() {
-    assert!(!with_fifo_batches(&filled(0).await).await.batches_groups());
+    let standard = with_fifo_batches(&filled(0).await).await.properties();
+    assert_eq!(standard.order, GroupOrder::Unordered);
 
     let queue = Consuming::fifo().await;
     drop(queue.open_with_redrive(5).await);
-    let subscription = with_fifo_batches(&queue).await;
-    assert!(subscription.batches_groups() && !subscription.receives_singly());
-    assert_eq!(subscription.attempt_limit(), Some(5));
+    let properties = with_fifo_batches(&queue).await.properties();
+    assert_eq!(properties.order, GroupOrder::LockedInBatches);
+    assert_eq!(properties.max_receive, NonZeroUsize::new(10));
+    assert_eq!(properties.attempt_limit, AttemptLimit::Max(5));
 
     let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
     queue.server.fault(Operation::GetQueueAttributes, denied);
-    let subscription = with_fifo_batches(&queue).await;
-    assert!(!subscription.batches_groups() && subscription.receives_singly());
+    let properties = with_fifo_batches(&queue).await.properties();
+    assert_eq!(properties.order, GroupOrder::Locked);
+    assert_eq!(properties.max_receive, NonZeroUsize::new(1));
+    assert_eq!(properties.attempt_limit, AttemptLimit::Unknown);
 }
 
 #[tokio::test]

@@ -216,7 +216,7 @@ async fn a_queue_whose_attributes_are_denied_is_consumed_unless_the_options_need
     queue.server.fault(Operation::GetQueueAttributes, denied);
     queue.send_to_group("group", "hook").await;
     let subscription = queue.open().await;
-    assert!(subscription.receives_singly());
+    assert_eq!(subscription.properties().max_receive.unwrap().get(), 1);
     let delivery = receive_one(&subscription).await;
     assert!(!delivery.received().is_last_attempt());
     delivery.drop_message().await.unwrap();

@@ -4,7 +4,9 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::consume::{Delivery, Settlement, SourceError, Subscription, SubscriptionPlan};
+use dispatch_api::consume::{
+    Delivery, GroupOrder, Settlement, SourceError, Subscription, SubscriptionPlan,
+};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::ErrorChain;
 use tokio::time::{Instant, sleep};
@@ -270,10 +272,8 @@ impl<'c> Queue<'c> {
         min_handled: usize,
         handle: impl Fn(&str) -> Settlement,
     ) -> Checked<Vec<String>> {
-        let most = match self.subscription.receives_singly() {
-            true => 1,
-            false => 10,
-        };
+        let properties = self.subscription.properties();
+        let most = properties.max_receive.map_or(10, |max| max.get().min(10));
         let mut handled = Vec::new();
         let mut begun = Instant::now();
         let mut was_empty = false;
@@ -303,7 +303,7 @@ impl<'c> Queue<'c> {
             let received = self.receive(10).await?;
             was_empty = received.is_empty();
             let observed = received.len().to_string();
-            let expected = format!("{most} deliveries at most, according to `receives_singly`");
+            let expected = format!("{most} deliveries at most, according to `max_receive`");
             check(received.len() <= most, "receive", expected, observed)?;
 
             for delivery in received {
@@ -314,7 +314,8 @@ impl<'c> Queue<'c> {
 
                 let id = id_of(delivery.received().body());
                 let settlement = handle(&id);
-                is_behind = settlement.brings_it_back() && self.subscription.is_ordered();
+                is_behind =
+                    settlement.brings_it_back() && properties.order != GroupOrder::Unordered;
                 self.context.settle_ok(delivery, settlement).await?;
                 // A redelivery does not count as progress.
                 if !handled.contains(&id) {

@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::batch::{Answer, BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
 use dispatch_api::consume::{
-    Delivery, Lease, LeaseExtender, Polled, Poller, Received, SettleError, Settlement, Source,
-    SourceError, Subscription, SubscriptionPlan,
+    AttemptLimit, Delivery, GroupOrder, Lease, LeaseExtender, Polled, Poller, Properties, Received,
+    SettleError, Settlement, Source, SourceError, Subscription, SubscriptionPlan,
 };
 use dispatch_api::message::{EnvelopeId, Redelivery};
 use dispatch_api::plugin::{HostServices, PerRuntime};
@@ -282,16 +282,26 @@ impl Subscription for ReferenceSubscription {
         self.poller.receive(max).await
     }
 
-    fn is_ordered(&self) -> bool {
-        self.shared.client.settings.is_ordered
+    fn properties(&self) -> Properties {
+        let (shared, settings) = (&self.shared, &self.shared.client.settings);
+        let is_log = settings.kind == QueueKind::Log;
+
+        let mut properties = Properties::default();
+        properties.order = match settings.is_ordered {
+            true if is_log => GroupOrder::Log,
+            true => GroupOrder::Locked,
+            false => GroupOrder::Unordered,
+        };
+        properties.release_is_attempt = !is_log;
+        properties.max_receive = shared.receives_singly().then_some(NonZeroUsize::MIN);
+        properties.attempt_limit = shared
+            .max_attempts
+            .map_or(AttemptLimit::Unlimited, AttemptLimit::Max);
+        properties
     }
 
-    fn locks_groups(&self) -> bool {
-        self.shared.client.settings.kind != QueueKind::Log
-    }
-
-    fn receives_singly(&self) -> bool {
-        self.shared.receives_singly()
+    fn begin_shutdown(&self) {
+        self.poller.begin_shutdown();
     }
 
     fn name(&self) -> &str {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -45,8 +46,8 @@ impl Entry {
         self.predecessors.iter().map(|fate| fate.get().copied())
     }
 
-    fn group(&self) -> Option<&str> {
-        self.delivery.received().group()
+    fn group(&self) -> Option<&Bytes> {
+        self.delivery.received().key()
     }
 
     fn has_expired(&self, now: Instant) -> bool {
@@ -82,7 +83,7 @@ impl Buffer {
         let mut locked = HashSet::new();
         let is_ready = |entry: &mut Entry| {
             if entry.fates().any(|fate| fate != Some(Fate::Removed)) {
-                locked.extend(entry.group().map(str::to_owned));
+                locked.extend(entry.group().cloned());
             }
             entry.group().is_none_or(|group| !locked.contains(group))
         };
@@ -123,7 +124,7 @@ impl Buffer {
         for entry in mem::take(&mut self.entries) {
             let group = entry.group().filter(|_| self.locks_groups);
             if entry.has_expired(now) {
-                interrupted.extend(group.map(str::to_owned));
+                interrupted.extend(group.cloned());
             } else if group.is_some_and(|group| interrupted.contains(group))
                 || entry.fates().any(|fate| fate == Some(Fate::Redelivered))
             {

@@ -2,7 +2,6 @@
 
 mod buffer;
 mod collect;
-mod detached;
 mod long_polls;
 mod rounds;
 mod state;
@@ -21,7 +20,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::instrument::WithSubscriber as _;
 
-pub use self::detached::receive_detached;
 use self::long_polls::LongPolls;
 use self::state::{Call, Shared, Step};
 use crate::contract::source::delivery::Delivery;
@@ -159,7 +157,7 @@ impl Poller {
     }
 
     /// Sets whether the subscription is ordered and
-    /// [locks groups](super::Subscription::locks_groups). Default: false.
+    /// [locks groups](super::GroupOrder::Locked). Default: false.
     ///
     /// If so, buffered messages are withheld while an earlier one of their group is in flight, and
     /// are released if that one will be redelivered.

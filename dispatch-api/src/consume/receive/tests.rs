@@ -1,4 +1,4 @@
-//! Tests of `Poller` and `receive_detached` against a scripted broker.
+//! Tests of `Poller` against a scripted broker.
 
 use std::sync::Mutex;
 
@@ -231,17 +231,4 @@ fn a_poll_on_an_idle_runtime_is_not_taken_over() {
         runtime.block_on(receive(&poller, 1));
     }
     assert_eq!(broker.open_polls(), 2);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_detached_receive_skips_unusable_responses_and_releases_after_a_cancellation() {
-    let broker = Broker::default();
-    let mut responses = vec![vec![broker.message("a1", Lease::unlimited())], Vec::new()];
-    let receiving = receive_detached(5 * SECOND, move || {
-        let deliveries = responses.pop().unwrap();
-        sleep(SECOND).map(|()| Ok((false, deliveries)))
-    });
-    timeout(SECOND, receiving).await.unwrap_err();
-    sleep(2 * SECOND).await;
-    assert_eq!(broker.released(), ["a1"]);
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -93,8 +93,12 @@ pub trait Delivery: fmt::Debug + Send + 'static {
     /// Acknowledges the message, and lets the source delay the request briefly so that it can
     /// include other acks. Default: [`settle`](Self::settle) with `Ack`.
     ///
-    /// The [`Consumer`](crate::consume::Consumer) calls this for unordered subscriptions and for batches of
-    /// a group. Code that waits for each ack before the next should call `ack` instead.
+    /// The [`Consumer`](crate::consume::Consumer) calls this unless a group's next handler has to wait for
+    /// the ack. Code that waits for each ack before the next should call `ack` instead.
+    ///
+    /// A source whose acks are cumulative, as Kafka's offsets are, may return `Ok` before the request.
+    /// It must then repeat a failed request, and count its acks in
+    /// [`Status::failed_acks`](crate::consume::Status::failed_acks) until one succeeds.
     ///
     /// # Errors
     ///
@@ -159,7 +163,8 @@ struct Inner {
     body: Bytes,
     attributes: Vec<(String, Bytes)>,
     system_attributes: Vec<(String, String)>,
-    group: Option<String>,
+    key: Option<Bytes>,
+    is_tombstone: bool,
     redelivery_count: Option<u32>,
     is_last_attempt: bool,
     sent_at: Option<SystemTime>,
@@ -170,13 +175,15 @@ struct Inner {
     is_drop_logged: bool,
 }
 
-/// What a handler leaves on its message. All clones share it, so that the consumer sees it.
+/// What a handler and its consumer leave on a message for each other. All clones share it.
 #[derive(Default)]
 struct Marks {
     /// Whether the circuit breaker ignores this delivery.
     is_exempt: AtomicBool,
     /// Whether the latest read of the body failed. A handler may try several formats.
     is_unreadable: AtomicBool,
+    /// The subscription's limit on attempts, or 0 if none is known.
+    max_attempts: AtomicU32,
 }
 
 impl Received {
@@ -190,7 +197,8 @@ impl Received {
                 body: body.into(),
                 attributes: Vec::new(),
                 system_attributes: Vec::new(),
-                group: None,
+                key: None,
+                is_tombstone: false,
                 redelivery_count: None,
                 is_last_attempt: false,
                 sent_at: None,
@@ -221,8 +229,21 @@ impl Received {
 
     /// Sets the message group.
     #[must_use]
-    pub fn with_group(mut self, group: Option<String>) -> Self {
-        self.inner().group = group;
+    pub fn with_group(self, group: Option<String>) -> Self {
+        self.with_key(group.map(Bytes::from))
+    }
+
+    /// Sets the message group from a key that need not be text.
+    #[must_use]
+    pub fn with_key(mut self, key: Option<Bytes>) -> Self {
+        self.inner().key = key;
+        self
+    }
+
+    /// Sets whether the message has no body at all, as opposed to an empty one.
+    #[must_use]
+    pub fn with_tombstone(mut self, is_tombstone: bool) -> Self {
+        self.inner().is_tombstone = is_tombstone;
         self
     }
 
@@ -285,10 +306,25 @@ impl Received {
         Some(value)
     }
 
-    /// Returns the message group, which the broker uses for ordering or for fairness.
+    /// Returns the message group, which the broker uses for ordering or for fairness. A
+    /// [key](Self::key) that is not valid UTF-8 gives `None`.
     #[must_use]
     pub fn group(&self) -> Option<&str> {
-        self.inner.group.as_deref()
+        std::str::from_utf8(self.key()?).ok()
+    }
+
+    /// Returns the exact bytes of the message group, such as the key of a Kafka record. A consumer
+    /// keeps messages in order by these bytes.
+    #[must_use]
+    pub fn key(&self) -> Option<&Bytes> {
+        self.inner.key.as_ref()
+    }
+
+    /// Whether the message marks the deletion of its key, as a Kafka record without a value does.
+    /// Its [body](Self::body) is then empty.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.inner.is_tombstone
     }
 
     /// Returns how many times the broker has delivered the message, or `None` if the broker did not
@@ -351,6 +387,14 @@ impl Received {
         self.inner.marks.is_exempt.swap(false, Ordering::Relaxed)
     }
 
+    pub(crate) fn set_max_attempts(&self, attempts: u32) {
+        (self.inner.marks.max_attempts).store(attempts, Ordering::Relaxed);
+    }
+
+    pub(crate) fn max_attempts(&self) -> u32 {
+        self.inner.marks.max_attempts.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn mark_drop_as_logged(&mut self) {
         self.inner().is_drop_logged = true;
     }
@@ -372,7 +416,7 @@ impl fmt::Debug for Received {
             .field("id", &self.inner.id)
             .field("bytes", &self.inner.body.len())
             .field("attributes", &names)
-            .field("group", &self.inner.group)
+            .field("group", &self.group())
             .field("redelivery_count", &self.inner.redelivery_count)
             .field("lease", &self.inner.lease)
             .finish_non_exhaustive()

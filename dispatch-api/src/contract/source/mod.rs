@@ -4,6 +4,7 @@ pub(crate) mod delivery;
 pub(crate) mod error;
 pub(crate) mod lease;
 pub(crate) mod payload;
+pub(crate) mod properties;
 pub(crate) mod received_batch;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use async_trait::async_trait;
 
 use self::delivery::Delivery;
 use self::error::SourceError;
+use self::properties::{Properties, Status};
 use crate::contract::error::ErrorClass;
 use crate::contract::sink::Sink;
 
@@ -102,69 +104,15 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// [`Consumer::run_source`](crate::consume::Consumer::run_source) open the source again.
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError>;
 
-    /// Whether deliveries of one group have to be handled one at a time and in order.
-    fn is_ordered(&self) -> bool {
-        false
+    /// Returns the subscription's constant properties. The default describes an unordered queue.
+    fn properties(&self) -> Properties {
+        Properties::default()
     }
 
-    /// Whether the broker of an ordered subscription withholds a group's messages while one of its
-    /// deliveries is in flight.
-    ///
-    /// A log-based broker keeps delivering, so its subscription returns `false`. A consumer then
-    /// releases the group's later deliveries until the earlier ones have been redelivered.
-    fn locks_groups(&self) -> bool {
-        true
-    }
-
-    /// Whether a consumer handles the groups of this subscription
-    /// [in batches](crate::consume::Consumer#batches-of-a-group). It applies only to an ordered subscription
-    /// that [locks groups](Self::locks_groups) and has a [limit per receive](Self::max_receive).
-    /// Default: false.
-    fn batches_groups(&self) -> bool {
-        false
-    }
-
-    /// Whether a group's next delivery may be handled while the previous one is being acknowledged.
-    /// It applies only to an ordered subscription that does not [lock groups](Self::locks_groups).
-    /// Default: false.
-    ///
-    /// Return `true` only if a failed acknowledgement never repeats a message without the later ones
-    /// of its group, as with Kafka's offsets. If [retries are copies](Self::retries_as_copies), a
-    /// group then also continues after a retry without releasing its waiting deliveries.
-    fn overlaps_acks(&self) -> bool {
-        false
-    }
-
-    /// Returns the number of deliveries after which the broker dead-letters a message, if there is
-    /// a known limit. A consumer warns if its retry delay is too short for it. Default: `None`.
-    fn attempt_limit(&self) -> Option<u32> {
-        None
-    }
-
-    /// Whether a retry is a copy of the message, which goes behind the later messages of its group.
-    /// Default: false.
-    ///
-    /// If so, a delivery that the [circuit breaker](crate::consume::Consumer#circuit-breaker) holds does not
-    /// block its group, and the breaker recognizes a copy by its body.
-    fn retries_as_copies(&self) -> bool {
-        false
-    }
-
-    /// Returns the most deliveries that one receive can return. If there is such a limit, a
-    /// consumer runs several receives concurrently under a backlog. Default: `None`, for one
-    /// receive at a time.
-    ///
-    /// An ordered subscription that does not [lock groups](Self::locks_groups) always gets one
-    /// receive at a time. A source with a limit should also implement
-    /// [`begin_shutdown`](Self::begin_shutdown).
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        None
-    }
-
-    /// Whether a receive returns at most one delivery. [`max_receive`](Self::max_receive) replaces
-    /// this method.
-    fn receives_singly(&self) -> bool {
-        false
+    /// Returns the subscription's present problems. This method must return immediately. The default
+    /// reports none.
+    fn status(&self) -> Status {
+        Status::default()
     }
 
     /// Shortens the time for which later receives wait for a message to at most `limit`. The
@@ -178,19 +126,6 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// source with partitions can instead withhold the messages of that partition alone, and exceed
     /// the limit by a bounded amount for the others.
     fn limit_unsettled(&self, _limit: NonZeroUsize) -> bool {
-        false
-    }
-
-    /// Whether a message has used up its attempts, and the source has failed to store its dead letter.
-    /// A consumer is then not healthy, and does not consider the queue empty. This method must
-    /// return immediately. Default: false.
-    fn has_pending_dead_letters(&self) -> bool {
-        false
-    }
-
-    /// Whether the source has stopped fetching new messages, although its receives succeed. A consumer
-    /// is then not healthy. This method must return immediately. Default: false.
-    fn is_stalled(&self) -> bool {
         false
     }
 
@@ -269,12 +204,12 @@ impl SubscriptionPlan {
     }
 }
 
-/// A source whose broker cannot delay a retry, so that the source publishes a copy.
+/// A source whose broker cannot delay a retry, so that the source can publish a copy instead.
 ///
 /// The copy is sent to the plan's `out_retry` sink with the message's body and metadata, and counts
 /// as one more delivery. It is published before the original is acknowledged: if publishing fails,
-/// the settlement fails and the original remains. Without an `out_retry` sink, retries are
-/// rejected.
+/// the settlement fails and the original remains. Without an `out_retry` sink, the source either
+/// redelivers the message itself, before the later ones of its group, or rejects the retry.
 ///
 /// Calling `out_retry` on any other source does not compile:
 ///

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Consumer, ConsumerHealth, Delivery, Lease, Observer, Received, SettleError, Settlement,
-    SourceError, Stop, Subscription,
+    AttemptLimit, Consumer, ConsumerHealth, Delivery, GroupOrder, Lease, Observer, Properties,
+    Received, SettleError, Settlement, SourceError, Stop, Subscription,
 };
 use dispatch_api::routes::RateLimit;
 use tokio::time::{Instant, sleep};
@@ -125,12 +125,11 @@ impl Subscription for BrokerSubscription {
         Ok(deliveries)
     }
 
-    fn is_ordered(&self) -> bool {
-        true
-    }
-
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        self.1
+    fn properties(&self) -> Properties {
+        let mut properties = Properties::default();
+        (properties.order, properties.max_receive) = (GroupOrder::Locked, self.1);
+        properties.attempt_limit = AttemptLimit::Unlimited;
+        properties
     }
 
     fn name(&self) -> &str {

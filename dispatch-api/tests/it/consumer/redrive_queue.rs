@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Delivery, Lease, Received, SettleError, Settlement, SourceError, Subscription,
+    AttemptLimit, Delivery, GroupOrder, Lease, Properties, Received, SettleError, Settlement,
+    SourceError, Subscription,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -141,7 +142,7 @@ impl RedriveQueue {
                 None => {}
                 Some(at) if at > now => *wake_at = at.min(*wake_at),
                 Some(_) => {
-                    if self.batches_groups() {
+                    if matches!(self.kind, Kind::FifoBatches { .. }) {
                         seen &= !lock;
                     }
                     message.visible_at = None;
@@ -183,30 +184,20 @@ impl Subscription for RedriveQueue {
         }
     }
 
-    fn is_ordered(&self) -> bool {
-        self.kind.group_of(0).is_some()
-    }
+    fn properties(&self) -> Properties {
+        let (order, max_receive) = match self.kind {
+            Kind::OldestFirst | Kind::RetriesLast => (GroupOrder::Unordered, 10),
+            Kind::Fifo { .. } => (GroupOrder::Locked, 1),
+            Kind::FifoBatches { .. } => (GroupOrder::LockedInBatches, 10),
+            Kind::Log { .. } => (GroupOrder::Log, 0),
+        };
 
-    fn locks_groups(&self) -> bool {
-        !self.kind.is_log()
-    }
-
-    fn batches_groups(&self) -> bool {
-        matches!(self.kind, Kind::FifoBatches { .. })
-    }
-
-    fn retries_as_copies(&self) -> bool {
-        self.kind.is_log()
-    }
-
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        match self.kind {
-            Kind::OldestFirst | Kind::RetriesLast | Kind::FifoBatches { .. } => {
-                NonZeroUsize::new(10)
-            }
-            Kind::Fifo { .. } => Some(NonZeroUsize::MIN),
-            Kind::Log { .. } => None,
-        }
+        let mut properties = Properties::default();
+        (properties.order, properties.max_receive) = (order, NonZeroUsize::new(max_receive));
+        properties.release_is_attempt = !self.kind.is_log();
+        properties.retries_as_copies = self.kind.is_log();
+        properties.attempt_limit = AttemptLimit::Max(self.max_attempts);
+        properties
     }
 
     fn name(&self) -> &str {

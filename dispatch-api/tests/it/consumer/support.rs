@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Consumer, ConsumerHealth, ConsumerReport, ConsumerSettings, Delivery, Handler, LeaseExtender,
-    Observer, Received, SettleError, Settlement, SourceError, Stop, Subscription,
+    Consumer, ConsumerHealth, ConsumerReport, ConsumerSettings, Delivery, GroupOrder, Handler,
+    LeaseExtender, Observer, Properties, Received, SettleError, Settlement, SourceError, Stop,
+    Subscription,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -201,31 +202,21 @@ impl Subscription for Scripted {
         }
     }
 
-    fn is_ordered(&self) -> bool {
-        matches!(
-            self.0.kind,
-            Kind::Ordered | Kind::OrderedBatches | Kind::Single | Kind::Log | Kind::Copies
-        )
-    }
+    fn properties(&self) -> Properties {
+        let (order, max_receive) = match self.0.kind {
+            Kind::Unordered => (GroupOrder::Unordered, 0),
+            Kind::BatchesOfTen => (GroupOrder::Unordered, 10),
+            Kind::Ordered => (GroupOrder::Locked, 0),
+            Kind::OrderedBatches => (GroupOrder::LockedInBatches, 10),
+            Kind::Single => (GroupOrder::Locked, 1),
+            Kind::Log | Kind::Copies => (GroupOrder::Log, 0),
+        };
 
-    fn locks_groups(&self) -> bool {
-        !matches!(self.0.kind, Kind::Log | Kind::Copies)
-    }
-
-    fn retries_as_copies(&self) -> bool {
-        self.0.kind == Kind::Copies
-    }
-
-    fn receives_singly(&self) -> bool {
-        self.0.kind == Kind::Single
-    }
-
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        NonZeroUsize::new(10).filter(|_| self.0.kind == Kind::BatchesOfTen || self.batches_groups())
-    }
-
-    fn batches_groups(&self) -> bool {
-        self.0.kind == Kind::OrderedBatches
+        let mut properties = Properties::default();
+        (properties.order, properties.max_receive) = (order, NonZeroUsize::new(max_receive));
+        properties.release_is_attempt = order != GroupOrder::Log;
+        properties.retries_as_copies = self.0.kind == Kind::Copies;
+        properties
     }
 
     fn name(&self) -> &str {

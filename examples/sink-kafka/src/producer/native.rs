@@ -98,7 +98,7 @@ impl ProducerClient for NativeProducer {
     ) -> Result<(), Rejected<Self>> {
         let sent = self.client.send(BaseRecord {
             topic,
-            partition: record.partition,
+            partition: None,
             payload: record.payload.as_deref(),
             key: record.key.as_deref(),
             timestamp: record.timestamp,

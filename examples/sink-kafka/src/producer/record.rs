@@ -18,8 +18,6 @@ pub struct Record {
     pub(super) headers: Headers,
     /// In Unix milliseconds. With `None`, librdkafka uses the current time.
     pub(crate) timestamp: Option<i64>,
-    /// With `None`, the key selects the partition.
-    pub(crate) partition: Option<i32>,
 }
 
 impl Record {
@@ -41,7 +39,6 @@ impl Record {
             payload,
             headers: all,
             timestamp: None,
-            partition: None,
         }
     }
 
@@ -52,10 +49,7 @@ impl Record {
     /// Returns the partition that librdkafka's default partitioner selects. It serves only to count
     /// requests, and another hash of the key leads to about as many.
     pub(super) fn likely_partition(&self, partitions: NonZeroU32) -> u32 {
-        match self.partition {
-            Some(partition) => partition.cast_unsigned(),
-            None => crc32fast::hash(self.key.as_deref().unwrap_or_default()) % partitions,
-        }
+        crc32fast::hash(self.key.as_deref().unwrap_or_default()) % partitions
     }
 }
 

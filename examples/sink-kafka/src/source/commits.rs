@@ -1,9 +1,11 @@
 //! Commits offsets, with one request in flight at a time.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dispatch_api::consume::{LeaseExtender, SettleError, SourceError};
+use dispatch_api::plugin::ErrorChain;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::spawn_blocking;
@@ -11,11 +13,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shared;
 use super::client::Position;
+use super::offsets::Offsets;
 use super::record_id::RecordId;
 use crate::errors;
 
 /// The delay before retrying a commit that was rejected because the group is rebalancing.
 const REBALANCE_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The time for which deferred acks are collected before their commit.
+const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 /// A settlement that waits for a commit.
 pub(super) struct Waiter {
@@ -34,12 +40,7 @@ impl Shared {
     ) -> impl Future<Output = Result<(), SettleError>> + use<> {
         let mut offsets = self.context.offsets();
         let lease = offsets.take_lease(record_id);
-        let has_advanced = offsets.done(record_id);
-        let needs_refill = offsets.buffer.needs_refill(record_id.partition);
-        drop(offsets);
-        if needs_refill {
-            self.context.wakeup.notify_one();
-        }
+        let has_advanced = self.mark_done(offsets, record_id);
 
         let committed = has_advanced.map(|it| it.then(|| self.join_commit(record_id)));
         async move {
@@ -57,6 +58,50 @@ impl Shared {
                 lease.inspect(LeaseExtender::lose);
             }
             result
+        }
+    }
+
+    /// Marks a record as done, and schedules a commit without waiting for it.
+    pub(super) fn commit_later(self: &Arc<Self>, record_id: RecordId) -> Result<(), SettleError> {
+        let has_advanced = self.mark_done(self.context.offsets(), record_id);
+        if has_advanced.ok_or(SettleError::Lost(None))?
+            && !self.is_commit_scheduled.swap(true, Ordering::SeqCst)
+        {
+            self.runtime.spawn(Arc::clone(self).run_scheduled_commit());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the committable offset has advanced, or `None` if the record is not held.
+    fn mark_done(&self, mut offsets: MutexGuard<'_, Offsets>, record_id: RecordId) -> Option<bool> {
+        let has_advanced = offsets.done(record_id);
+        let needs_refill = offsets.buffer.needs_refill(record_id.partition);
+        drop(offsets);
+
+        if needs_refill {
+            self.context.wakeup.notify_one();
+        }
+        has_advanced
+    }
+
+    /// No settlement returns the result of this commit, so a failure is reported here.
+    async fn run_scheduled_commit(self: Arc<Self>) {
+        sleep(COMMIT_DELAY).await;
+        self.is_commit_scheduled.store(false, Ordering::SeqCst);
+        let Some(committed) = self.repeat_commit() else {
+            return;
+        };
+
+        if let Ok(Err(error)) = committed.await {
+            self.context.meter.settled("ack", error.code());
+            if let Some(count) = self.failed_commit_log.due() {
+                tracing::warn!(
+                    source = self.settings.name,
+                    error = %ErrorChain(&error),
+                    count,
+                    "cannot commit the offsets of handled records, which may be delivered again"
+                );
+            }
         }
     }
 

@@ -1,9 +1,10 @@
-//! Retries a record by publishing a copy of it, unless that would harm the topic.
+//! Retries a record by publishing a copy through the `out_retry` sink, unless that would harm the topic.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::claim::redeem;
+use dispatch_api::consume::SubscriptionPlan;
 use dispatch_api::message::{Content, HeaderForwarding, Message, Redelivery};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError, deliver_contained};
 use tokio::time::{Instant, timeout_at};
@@ -12,66 +13,45 @@ use super::record::StoredRecord;
 use super::{Settings, Shared};
 use crate::errors;
 use crate::retention::Retention;
-use crate::writer::Writer;
 
-/// Where the copy for a retry is published.
-pub(super) enum Retries {
-    /// Through the plan's sink, which accepts only webhook messages.
-    Sink(Arc<dyn Sink>),
-    /// To the consumed topic, byte for byte.
-    OwnTopic(Writer),
-    /// Nowhere, because compaction would replace the original and newer records with the copy.
-    InPlace,
+/// The plan's sink for retry copies, which accepts only webhook messages.
+pub(super) struct RetrySink {
+    pub(super) sink: Arc<dyn Sink>,
+    /// Whether the sink writes to the consumed topic.
+    pub(super) is_own_topic: bool,
 }
 
-impl Retries {
-    /// Returns `InPlace` if the copies would go to the consumed topic, and that is compacted.
-    pub(super) async fn unless_compacted(
-        self,
-        settings: &Settings,
-        max_attempts: Option<u32>,
-    ) -> Self {
-        let (client, source) = (&settings.client, &settings.name);
-        if max_attempts == Some(1) || !self.writes_to(&client.topic) {
-            return self;
-        }
+impl RetrySink {
+    /// Returns `None` if the plan has no sink, or if compaction would replace the original and newer
+    /// records with a copy.
+    pub(super) async fn of(plan: &SubscriptionPlan, settings: &Settings) -> Option<Self> {
+        let (sink, client) = (Arc::clone(plan.out_retry.as_ref()?), &settings.client);
+        // The brokers are not compared, because a cluster has many addresses.
+        let is_own_topic = sink
+            .describe()
+            .is_some_and(|it| it.protocol == "kafka" && it.address == client.topic);
 
-        let deadline = Instant::now() + client.timeout;
-        let Some(retention) = Retention::read(client, &client.topic, deadline).await else {
-            settings.unknown_policy_warning.call_once(|| {
-                tracing::warn!(
-                    source,
-                    "cannot read the topic's cleanup.policy, so retries are appended to the topic; \
-                     if it is compacted, they replace other records: check that the user has \
-                     DescribeConfigs, and restart"
-                );
-            });
-            return self;
-        };
-        if !retention.is_compacted {
-            return self;
-        }
+        let may_replace = is_own_topic && plan.max_attempts != Some(1);
+        let is_harmful = may_replace && is_compacted(settings).await;
+        (!is_harmful).then_some(Self { sink, is_own_topic })
+    }
+}
 
-        if max_attempts.is_none() {
+async fn is_compacted(settings: &Settings) -> bool {
+    let (client, source) = (&settings.client, &settings.name);
+    let deadline = Instant::now() + client.timeout;
+    let retention = Retention::read(client, &client.topic, deadline).await;
+
+    if retention.is_none() {
+        settings.unknown_policy_warning.call_once(|| {
             tracing::warn!(
                 source,
-                "the topic is compacted, so a record that keeps failing holds its partition's \
-                 offset without limit: set max_attempts and dead_letter"
+                "cannot read the topic's cleanup.policy; if it is compacted, the copies of out_retry \
+                 replace other records: remove out_retry, or grant DescribeConfigs and restart"
             );
-        }
-        Self::InPlace
+        });
     }
-
-    pub(super) fn writes_to(&self, topic: &str) -> bool {
-        match self {
-            // The brokers are not compared, because a cluster has many addresses.
-            Self::Sink(sink) => sink
-                .describe()
-                .is_some_and(|it| it.protocol == "kafka" && it.address == topic),
-            Self::OwnTopic(_) => true,
-            Self::InPlace => false,
-        }
-    }
+    retention.is_some_and(|it| it.is_compacted)
 }
 
 impl Shared {

@@ -42,7 +42,6 @@ impl DeadLetter {
     pub(super) fn from_plan(
         plan: &SubscriptionPlan,
         client: &TopicClient,
-        can_retry: bool,
         services: &HostServices,
     ) -> Result<Option<Self>, SourceError> {
         let Some((max_attempts, topic)) = plan.redrive()? else {
@@ -50,13 +49,6 @@ impl DeadLetter {
         };
 
         let (code, text) = match topic {
-            // Only a retry increases the delivery count. If the source rejects retries, no
-            // message would ever reach `max_attempts`.
-            _ if max_attempts > 1 && !can_retry => (
-                "NoRetrySink",
-                "max_attempts above 1 needs out_retry, because a Kafka record is retried by \
-                 publishing a copy",
-            ),
             _ if !is_topic(topic) => (
                 "InvalidDeadLetter",
                 "dead_letter is not a valid topic name: expected 1 to 249 ASCII letters, digits, \
@@ -104,7 +96,7 @@ impl DeadLetter {
         let deadline = Instant::now() + self.timeout;
         let stored = self
             .writer
-            .store(record.to_copy(None), deadline)
+            .store(record.to_copy(), deadline)
             .await
             .map(drop);
         meter.dead_lettered(stored.as_ref().map_or_else(SinkError::code, |()| ""));

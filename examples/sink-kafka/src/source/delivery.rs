@@ -5,13 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::SinkError;
 use dispatch_api::consume::{Delivery, Received, SettleError, Settlement, SourceError};
 use dispatch_api::message::Redelivery;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::copies::Retries;
 use super::record::StoredRecord;
 use super::record_id::RecordId;
 
@@ -67,32 +65,17 @@ impl KafkaDelivery {
         let next = shared.next_attempt(record, delay);
         let deadline = Instant::now() + shared.settings.client.timeout;
 
-        let copied = match &shared.retries {
-            None => return Err(no_retry_sink().into()),
-            Some(Retries::InPlace) => return self.retry_in_place(next, delay),
-            Some(Retries::Sink(sink)) => {
-                shared
-                    .copy_through(&**sink, record, next.clone(), deadline)
-                    .await
-            }
-            Some(Retries::OwnTopic(writer)) => {
-                let mut copy = record.to_copy(Some(&next));
-                // The original's producer may have another partitioner.
-                copy.partition = Some(self.record_id.partition);
-                writer.store(copy, deadline).await.map(drop)
-            }
+        let Some(retries) = &shared.retry_sink else {
+            return self.retry_in_place(next, delay);
         };
 
-        match copied {
+        let copied = shared.copy_through(&*retries.sink, record, next.clone(), deadline);
+        match copied.await {
             Ok(()) => {
                 // The copy lies behind the reported end, and a quota can delay its fetch.
-                let topic = &shared.settings.client.topic;
-                if shared.retries.iter().any(|it| it.writes_to(topic)) {
-                    shared
-                        .context
-                        .offsets()
-                        .at_end
-                        .remove(&self.record_id.partition);
+                if retries.is_own_topic {
+                    let partition = self.record_id.partition;
+                    shared.context.offsets().at_end.remove(&partition);
                 }
                 self.commit(true).await
             }
@@ -105,7 +88,7 @@ impl KafkaDelivery {
         }
     }
 
-    /// Buffers the record as if it were its own delayed copy.
+    /// Buffers the record until its next attempt, and holds its key until it is done.
     fn retry_in_place(&self, next: Redelivery, delay: Duration) -> Result<(), SettleError> {
         let mut record = StoredRecord::clone(&self.record);
         record.redelivery = Some(next);
@@ -116,7 +99,7 @@ impl KafkaDelivery {
         if !offsets.is_held(self.record_id) {
             return Err(SettleError::Lost(None));
         }
-        offsets.buffer.delay(
+        offsets.buffer.retry(
             self.record_id,
             Instant::now() + REDELIVERY_DELAY,
             Arc::new(record),
@@ -142,13 +125,6 @@ impl KafkaDelivery {
         }
         is_back
     }
-}
-
-fn no_retry_sink() -> SinkError {
-    SinkError::config(
-        "NoRetrySink",
-        "a Kafka record is retried by publishing a copy: set out_retry to the sink that publishes it",
-    )
 }
 
 /// Adjusts the error of a failed commit to reflect the effects that the settlement already had.
@@ -181,6 +157,18 @@ impl Delivery for KafkaDelivery {
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
         let meter = &self.shared.context.meter;
         meter.settled(settlement.as_str(), code);
+        result
+    }
+
+    async fn ack_deferred(self: Box<Self>) -> Result<(), SettleError> {
+        if *self.shared.is_stopping.borrow() {
+            return self.settle(Settlement::Ack).await;
+        }
+
+        self.is_back.store(true, Ordering::Relaxed);
+        let result = self.shared.commit_later(self.record_id);
+        let code = result.as_ref().map_or_else(SettleError::code, |()| "");
+        self.shared.context.meter.settled("ack", code);
         result
     }
 

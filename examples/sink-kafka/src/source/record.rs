@@ -92,10 +92,10 @@ impl StoredRecord {
 
     /// Returns the message that is passed to a handler.
     pub(super) fn received(&self, lease: Lease) -> Received {
-        let key = self.key.as_deref();
         Received::new(&*self.id, self.body(), lease)
             .with_attributes(self.attributes())
-            .with_group(key.map(|key| String::from_utf8_lossy(key).into_owned()))
+            .with_key(self.key.clone())
+            .with_tombstone(self.payload.is_none())
             .with_redelivery_count(Some(self.count().get()))
             .with_sent_at(self.sent_at)
     }
@@ -122,22 +122,17 @@ impl StoredRecord {
         str::from_utf8(&self.bytes[header.name.clone()]).expect("a name is copied from text")
     }
 
-    /// Returns a record with the same key, payload and headers, optionally marked as a retry. Its
-    /// timestamp is the time of sending, so its retention period starts again.
-    pub(super) fn to_copy(&self, redelivery: Option<&Redelivery>) -> Record {
-        let mark = redelivery.map(Redelivery::to_attribute);
+    /// Returns a record with the same key, payload and headers. Its timestamp is the time of sending,
+    /// so its retention period starts again.
+    pub(super) fn to_copy(&self) -> Record {
         let headers = self
             .headers
             .iter()
-            .map(|it| (self.name(it), it.value.clone().map(|it| &self.bytes[it])))
-            .chain(
-                mark.iter()
-                    .map(|mark| (Redelivery::ATTRIBUTE, Some(mark.as_bytes()))),
-            );
+            .map(|it| (self.name(it), it.value.clone().map(|it| &self.bytes[it])));
         Record::new(self.key.clone(), self.slice(&self.payload), headers)
     }
 
-    /// Returns the delivery count: 1 for an original, and one more for each successive copy.
+    /// Returns the delivery count: 1 for an original, and one more for each retry.
     pub(super) fn count(&self) -> NonZeroU32 {
         let redelivery = self.redelivery.as_ref();
         redelivery.map_or(NonZeroU32::MIN, |redelivery| redelivery.count)

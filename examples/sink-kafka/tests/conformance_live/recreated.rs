@@ -103,7 +103,7 @@ async fn prepare(
         topic.put(0..1_200, "old", Some(WAITING)).await;
         until("the pause", async || {
             drop(member.receive(NonZeroUsize::MAX).await);
-            member.is_stalled()
+            member.status().is_stalled
         })
         .await;
         return (member, None);

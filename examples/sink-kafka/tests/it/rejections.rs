@@ -78,13 +78,13 @@ async fn a_buffer_full_of_rejected_dead_letters_is_reported_until_they_are_store
     })
     .await;
     until("the status", async || {
-        subscription.has_pending_dead_letters()
+        subscription.status().has_pending_dead_letters
     })
     .await;
 
     cluster.mock.clear_request_errors(RDKafkaApiKey::Produce);
     until_committed(&cluster, 1_000).await;
-    assert!(!subscription.has_pending_dead_letters());
+    assert!(!subscription.status().has_pending_dead_letters);
     put(&cluster, &[(b"k", b"good")], &[]);
     until("the next record", async || {
         subscription.receive(max(10)).await.unwrap().len() == 1

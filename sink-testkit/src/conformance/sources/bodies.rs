@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 
 use bytes::Bytes;
-use dispatch_api::consume::Settlement;
+use dispatch_api::consume::{GroupOrder, Settlement};
 use futures_util::FutureExt as _;
 use tokio::time::timeout;
 
@@ -43,7 +43,8 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
     let (options, plan) = (context.ample_lease(), context.plan_for(&destination));
     let queue = context.subscribe_with(destination, options, plan).await?;
     let is_ordered = context.has(Capability::Order);
-    let checked = check_eq("is_ordered", &is_ordered, &queue.subscription.is_ordered());
+    let has_order = queue.subscription.properties().order != GroupOrder::Unordered;
+    let checked = check_eq("whether `properties` has an order", &is_ordered, &has_order);
     checked.map_err(|failure| {
         failure.with_note("an ordered source, and no other, sets `ordering` in Profile::guarantees")
     })?;

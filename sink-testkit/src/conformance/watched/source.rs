@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Delivery, Received, SettleError, Settlement, Source, SourceError, Subscription,
-    SubscriptionPlan,
+    Delivery, Properties, Received, SettleError, Settlement, Source, SourceError, Status,
+    Subscription, SubscriptionPlan,
 };
 
 use super::Errors;
@@ -66,36 +66,12 @@ impl Subscription for Watched<Arc<dyn Subscription>> {
         Ok(deliveries.into_iter().map(watch).collect())
     }
 
-    fn is_ordered(&self) -> bool {
-        self.inner.is_ordered()
+    fn properties(&self) -> Properties {
+        self.inner.properties()
     }
 
-    fn locks_groups(&self) -> bool {
-        self.inner.locks_groups()
-    }
-
-    fn batches_groups(&self) -> bool {
-        self.inner.batches_groups()
-    }
-
-    fn overlaps_acks(&self) -> bool {
-        self.inner.overlaps_acks()
-    }
-
-    fn attempt_limit(&self) -> Option<u32> {
-        self.inner.attempt_limit()
-    }
-
-    fn retries_as_copies(&self) -> bool {
-        self.inner.retries_as_copies()
-    }
-
-    fn max_receive(&self) -> Option<NonZeroUsize> {
-        self.inner.max_receive()
-    }
-
-    fn receives_singly(&self) -> bool {
-        self.inner.receives_singly()
+    fn status(&self) -> Status {
+        self.inner.status()
     }
 
     fn limit_wait(&self, limit: Duration) {
@@ -104,14 +80,6 @@ impl Subscription for Watched<Arc<dyn Subscription>> {
 
     fn limit_unsettled(&self, limit: NonZeroUsize) -> bool {
         self.inner.limit_unsettled(limit)
-    }
-
-    fn has_pending_dead_letters(&self) -> bool {
-        self.inner.has_pending_dead_letters()
-    }
-
-    fn is_stalled(&self) -> bool {
-        self.inner.is_stalled()
     }
 
     fn begin_shutdown(&self) {

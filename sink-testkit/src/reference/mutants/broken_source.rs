@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Delivery, Received, SettleError, Settlement, Source, SourceError, Subscription,
-    SubscriptionPlan,
+    Delivery, Properties, Received, SettleError, Settlement, Source, SourceError, Status,
+    Subscription, SubscriptionPlan,
 };
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -149,16 +149,12 @@ impl Subscription for BrokenSubscription {
         Ok(broken.collect())
     }
 
-    fn is_ordered(&self) -> bool {
-        self.inner.is_ordered()
+    fn properties(&self) -> Properties {
+        self.inner.properties()
     }
 
-    fn locks_groups(&self) -> bool {
-        self.inner.locks_groups()
-    }
-
-    fn receives_singly(&self) -> bool {
-        self.inner.receives_singly()
+    fn status(&self) -> Status {
+        self.inner.status()
     }
 
     fn name(&self) -> &str {

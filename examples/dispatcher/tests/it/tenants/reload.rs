@@ -45,9 +45,11 @@ async fn a_reload_reads_secret_files_again() {
 
 async fn a_reload_reports_warnings_and_what_needs_a_restart() {
     let mut host = Host::start("").await;
-    host.edit_file("[admin]", "[dispatch]\nmax_retrying_per_sink = 1\n[admin]");
-    host.reload("warning: dispatcher.toml: dispatch.max_retrying_per_sink")
-        .await;
+    host.edit_file(
+        "[admin]",
+        "[dispatch]\nmax_inflight = 7\n[tenants.\"a.b\"]\n[admin]",
+    );
+    host.reload("warning: dispatcher.toml: tenants.a.b").await;
     host.service
         .says("the changes to [dispatch] require a restart")
         .await;

@@ -1,0 +1,104 @@
+//! Decides how many messages a consumer has in progress beyond one for each handler. It has no I/O
+//! and no clock of its own.
+//!
+//! Handlers stay busy if the receives and the settlements in progress cover what they finish in two
+//! round trips. A prefetched message then waits for about one round trip.
+
+use std::time::Duration;
+
+use super::intake::MAX_PROMPT;
+use crate::contract::source::delivery::Received;
+use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
+
+const MAX_PER_HANDLER: usize = 9;
+const MAX_BYTES: usize = 8 << 20;
+/// Slower handlers gain little, and another consumer could start their messages sooner.
+const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
+/// A prefetched message can lose an attempt without being handled, and must then still have a retry.
+const MIN_ATTEMPTS: u32 = 3;
+/// A sample moves its average by this fraction of the difference.
+const SMOOTHING: u32 = 8;
+
+#[derive(Debug)]
+pub(super) struct Prefetch {
+    handlers: usize,
+    max: usize,
+    handler_time: Option<Duration>,
+    round_trip: Option<Duration>,
+    /// The size of the largest recent message.
+    message_bytes: usize,
+    /// The number of successes since the last sign that prefetching is useless or harmful. It limits
+    /// the prefetch, so that a few quick handlers cannot attract a long queue.
+    credit: usize,
+}
+
+impl Prefetch {
+    pub(super) fn new(broker: Properties, handlers: usize) -> Self {
+        let has_spare_attempts = match broker.attempt_limit {
+            AttemptLimit::Unknown => false,
+            AttemptLimit::Unlimited => true,
+            AttemptLimit::Max(attempts) => attempts >= MIN_ATTEMPTS,
+        };
+        let is_safe = has_spare_attempts || !broker.release_is_attempt;
+        // Each free handler already requests a whole batch.
+        let is_needed = broker.order != GroupOrder::LockedInBatches;
+
+        Self {
+            handlers,
+            max: handlers.saturating_mul(MAX_PER_HANDLER * usize::from(is_safe && is_needed)),
+            handler_time: None,
+            round_trip: None,
+            message_bytes: 0,
+            credit: 0,
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        let (Some(handler_time), Some(round_trip)) = (self.handler_time, self.round_trip) else {
+            return 0;
+        };
+        if handler_time > MAX_HANDLER_TIME || round_trip.is_zero() {
+            return 0;
+        }
+
+        let needed = self.handlers as f64 * (2 * round_trip).div_duration_f64(handler_time);
+        let fitting = MAX_BYTES / self.message_bytes.max(1);
+        (needed as usize).min(self.credit).min(fitting)
+    }
+
+    pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool) {
+        self.handler_time = Some(smoothed(self.handler_time, ran));
+        self.credit = self.max.min(self.credit + usize::from(has_succeeded));
+    }
+
+    /// Records a response with `received` of the `requested` messages.
+    pub(super) fn receive_ended(&mut self, requested: usize, received: usize, took: Duration) {
+        if received == 0 || took > MAX_PROMPT {
+            return self.restart();
+        }
+
+        // A response that is not full may have waited for its messages.
+        self.round_trip = Some(match received >= requested {
+            true => smoothed(self.round_trip, took),
+            false => self.round_trip.map_or(took, |known| known.min(took)),
+        });
+        self.message_bytes -= self.message_bytes / SMOOTHING as usize;
+    }
+
+    pub(super) fn received(&mut self, message: &Received) {
+        self.message_bytes = self.message_bytes.max(message.body().len());
+        // A stop would dead-letter a last attempt that is still waiting for a handler.
+        if message.is_last_attempt() {
+            self.restart();
+        }
+    }
+
+    /// Ends the prefetching until handlers have succeeded again.
+    pub(super) fn restart(&mut self) {
+        self.credit = 0;
+    }
+}
+
+fn smoothed(average: Option<Duration>, sample: Duration) -> Duration {
+    average.map_or(sample, |it| it - it / SMOOTHING + sample / SMOOTHING)
+}
