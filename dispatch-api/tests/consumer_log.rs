@@ -95,48 +95,6 @@ async fn consumer_events_are_logged_and_repeated_failures_are_rate_limited() {
     an_open_breaker_is_logged_and_so_is_the_recovery().await;
     a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_message().await;
     a_stop_logs_its_pending_work_once().await;
-    a_default_retry_delay_that_is_too_short_is_logged_with_a_better_one().await;
-}
-
-async fn a_default_retry_delay_that_is_too_short_is_logged_with_a_better_one() {
-    for (max_attempts, seconds, advice) in [
-        (
-            Some(2),
-            1,
-            Some("about 1 s: to outlast an outage, set retry_pause to 60 s"),
-        ),
-        (
-            Some(6),
-            1,
-            Some("about 31 s: to outlast an outage, set retry_pause to 30 s"),
-        ),
-        (Some(1), 1, None),
-        (Some(7), 1, None),
-        (Some(1_000), 1, None),
-        (Some(3), 2, None),
-        (None, 1, None),
-    ] {
-        let (log, _guard) = CapturedLog::capture();
-        let mut plan = SubscriptionPlan::new();
-        plan.max_attempts = max_attempts;
-        plan.dead_letter = max_attempts.map(|_| "dead".to_owned());
-        let mut settings = settings(1);
-        settings.until_empty = true;
-
-        let consumer = Consumer::new(settings).retry_pause(seconds * SECOND);
-        let running = consumer.run_source(
-            Arc::new(MemoryQueue::new()),
-            plan,
-            acks_after(SECOND),
-            Stop::new(),
-        );
-        running.await.unwrap();
-        assert_eq!(
-            log.count(advice.unwrap_or("retry_pause")),
-            usize::from(advice.is_some()),
-            "{max_attempts:?}"
-        );
-    }
 }
 
 async fn every_deletion_is_logged_and_dead_letters_once_a_minute() {

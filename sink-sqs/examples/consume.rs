@@ -2,8 +2,6 @@
 //!
 //! This crate's README shows how to start a local queue.
 
-use std::time::Duration;
-
 use sink_sqs::{Consumer, Received, SqsQueue};
 use tokio::signal::ctrl_c;
 
@@ -30,9 +28,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{kind} {}", order.id);
         Ok(())
     };
-    let consumer = Consumer::default()
-        .concurrency(100)
-        .retry_pause(Duration::from_secs(30));
+    let consumer = Consumer::default().concurrency(100);
     let report = consumer.run_until(queue, handler, ctrl_c()).await?;
     println!("handled {} messages", report.acked);
     Ok(())

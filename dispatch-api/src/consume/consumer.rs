@@ -59,7 +59,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   settlements run beside them.
 /// - Under a backlog, the consumer prefetches as many messages as its handlers finish in two round
 ///   trips to the broker, and at most nine per handler. It prefetches none for handlers that take
-///   over a second, or if a message may have [fewer than three attempts](super::Properties::attempt_limit).
+///   over a second, or, except on Kafka, if a message may have
+///   [fewer than three attempts](super::Properties::attempt_limit).
 ///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
 ///   other consumers. That release, or a crash, costs a prefetched message one attempt.
 /// - An empty queue has one open receive. If the subscription has a

@@ -280,7 +280,9 @@ impl<H: Handler> Driver<H> {
             ConsumerHealth::Ok if *self.has_call_timed_out.borrow() => {
                 ConsumerHealth::NothingAcknowledged
             }
-            ConsumerHealth::Ok if status.is_blocked => ConsumerHealth::PartitionBlocked,
+            ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged if status.is_blocked => {
+                ConsumerHealth::PartitionBlocked
+            }
             health => health,
         };
         if std::mem::replace(&mut self.health, health) != health {

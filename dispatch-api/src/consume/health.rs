@@ -6,7 +6,8 @@ use crate::contract::source::delivery::{Received, Settlement};
 const MAX_FAILED_SETTLEMENTS: u64 = 3;
 const MAX_UNACKNOWLEDGED: u64 = 20;
 
-/// The health of a [`Consumer`](super::Consumer). If several problems apply, the first is reported.
+/// The health of a [`Consumer`](super::Consumer). If several problems apply, the first is reported,
+/// except that `PartitionBlocked` takes precedence over `NothingAcknowledged`.
 ///
 /// Health does not cover lost [leases](super::Lease). If the source cannot extend a lease, a long
 /// job can run again and again while the health stays `Ok`. On SQS, a common cause is a missing

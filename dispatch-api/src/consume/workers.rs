@@ -13,8 +13,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, poll_immediate};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
@@ -43,6 +45,7 @@ pub(super) struct Workers<H> {
     deliveries: Weak<Mutex<Deliveries>>,
     /// Wakes the consumer's loop.
     pub(super) changed: Notify,
+    is_single_threaded: bool,
     is_closed: AtomicBool,
     is_abandoned: AtomicBool,
     /// Wakes the tasks at the shutdown deadline. This is not a `watch` channel, which would wake
@@ -95,6 +98,7 @@ impl<H: Handler> Workers<H> {
             overruns: Overruns::new(consumer.settings.handler_timeout),
             deliveries: Arc::downgrade(deliveries),
             changed: Notify::new(),
+            is_single_threaded: Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread,
             is_closed: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             abandoned: Notify::new(),
@@ -170,10 +174,14 @@ impl<H: Handler> Workers<H> {
     fn spawn_worker(self: &Arc<Self>) {
         let workers = Arc::clone(self);
         let working = async move {
-            // Requeueing also wakes an idle thread, which takes over the runtime's timers and sockets.
-            // A handler that blocks at once could otherwise stop them.
             loop {
-                requeue().await;
+                match workers.is_single_threaded {
+                    // The caller's task can then act on a handler's result before the next one starts.
+                    true => yield_now().await,
+                    // This also wakes an idle thread, which takes over the runtime's timers and
+                    // sockets. A handler that blocks at once could otherwise stop them.
+                    false => requeue().await,
+                }
                 if workers.take_turn().await.is_none() {
                     return;
                 }
@@ -203,7 +211,7 @@ impl<H: Handler> Workers<H> {
             };
 
             let has_woken = self.end_handler(handled, now)?;
-            if has_waited || has_woken || now - began >= MAX_TURN {
+            if self.is_single_threaded || has_waited || has_woken || now - began >= MAX_TURN {
                 return Some(());
             }
             consume_budget().await;

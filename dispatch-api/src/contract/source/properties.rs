@@ -28,7 +28,7 @@ pub struct Properties {
     pub retries_as_copies: bool,
     /// The most deliveries that one receive can return. If there is such a limit, a consumer runs
     /// several receives concurrently under a backlog, except on a [log](GroupOrder::Log). The source
-    /// should then also implement [`begin_shutdown`](super::Subscription::begin_shutdown).
+    /// must then also implement [`begin_shutdown`](super::Subscription::begin_shutdown).
     /// Default: `None`, for one receive at a time.
     pub max_receive: Option<NonZeroUsize>,
     /// How often a message is delivered before it is dead-lettered. Default: `Unknown`.

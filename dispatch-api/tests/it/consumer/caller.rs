@@ -165,7 +165,7 @@ async fn a_source_sees_the_task_locals_of_the_caller() {
     assert_eq!(*queue.opened_for.lock().unwrap(), Some("acme"));
 }
 
-/// With one worker thread, the other handlers' tasks still wait while the first one runs.
+/// With one worker thread, the consumer's loop and the other workers still wait while the first one runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_spawned_consumer_starts_no_handler_after_its_deadline() {
     let messages = ["a", "b", "c", "d"].map(|id| (id, None));
@@ -184,5 +184,5 @@ async fn a_spawned_consumer_starts_no_handler_after_its_deadline() {
     let report = tokio::spawn(running).await.unwrap();
 
     assert_eq!(log.get().begun.len(), 1);
-    assert_eq!((report.acked, report.abandoned), (1, 3));
+    assert_eq!((report.acked, report.given_back), (1, 3));
 }

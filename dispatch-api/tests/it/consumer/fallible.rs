@@ -43,7 +43,10 @@ async fn ok_deletes_and_an_error_is_retried_with_backoff_until_the_dead_letter_q
     );
     assert_eq!(queue.dead_letters()[0].body(), "bad");
     let calls = calls.lock().unwrap();
-    for (call, range) in calls.iter().zip([0.0..0.1, 0.8..1.5, 2.4..4.1, 60.0..60.3]) {
+    for (call, range) in calls
+        .iter()
+        .zip([0.0..0.1, 24.0..36.5, 60.0..60.3, 72.0..109.0])
+    {
         assert!(range.contains(call), "{calls:?}");
     }
 }

@@ -82,6 +82,33 @@ async fn an_outage_is_reported_without_the_breaker_too() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_exempted_message_is_no_alarm_but_twenty_are() {
+    for (messages, attempts, expected) in [
+        (1, 5, &[Ok, NotConsuming][..]),
+        (1, 50, &[Ok, NotConsuming]),
+        (20, 5, &[Ok, NothingAcknowledged, NotConsuming]),
+    ] {
+        let arrivals = vec![Duration::ZERO; messages];
+        let queue = Arc::new(RedriveQueue::new(Kind::OldestFirst, attempts, &arrivals, 0));
+        let history = Arc::new(HealthHistory::default());
+        let mut settings = settings(8);
+        settings.until_empty = true;
+
+        let handler = |received: Received| async move {
+            received.exempt_from_breaker();
+            Settlement::Retry
+        };
+        let consumer = Consumer::new(settings).with_observer(Arc::clone(&history) as _);
+        consumer.run(queue, handler, Stop::new()).await;
+        assert_eq!(
+            history.get(),
+            expected,
+            "{messages} with {attempts} attempts"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_quiet_queue_that_only_dead_letters_is_not_healthy() {
     let queue = Arc::new(RedriveQueue::new(
         Kind::OldestFirst,

@@ -9,10 +9,12 @@ mod fallible;
 mod groups;
 mod health;
 mod holding;
+mod prefetching;
 mod properties;
 mod receiving;
 mod redrive_queue;
 mod reopening;
+mod retry_delay;
 mod stopping;
 mod support;
 

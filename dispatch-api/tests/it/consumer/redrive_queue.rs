@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::consume::{
     AttemptLimit, Delivery, GroupOrder, Lease, Properties, Received, SettleError, Settlement,
-    SourceError, Subscription,
+    Source, SourceError, Subscription, SubscriptionPlan,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -163,6 +163,13 @@ impl RedriveQueue {
         state.in_flight += taken.len();
         state.max_in_flight = state.max_in_flight.max(state.in_flight);
         taken
+    }
+}
+
+#[async_trait]
+impl Source for RedriveQueue {
+    async fn open(&self, _: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        Ok(Arc::new(self.clone()))
     }
 }
 

@@ -203,31 +203,6 @@ async fn messages_received_after_a_stop_are_handled_if_a_release_would_cost_an_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_stopping_a_retry_is_not_settled_until_the_open_receives_end() {
-    let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
-    let (stop, running) = start(&subscription, settings(3), |_: Received| async {
-        sleep(2 * SECOND).await;
-        Settlement::Retry
-    });
-    sleep(SECOND).await;
-    stop.by(Instant::now() + 60 * SECOND);
-    sleep(10 * SECOND).await;
-    assert!(subscription.settled(Settlement::Retry).is_empty());
-    assert_eq!(running.await.unwrap().retried, 1);
-    assert_eq!(subscription.settled(Settlement::Retry), ["a"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_retry_that_still_waits_for_open_receives_at_the_deadline_is_released() {
-    let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
-    let handler = Log::default().handler(2 * SECOND, |_| Settlement::Retry);
-    let (stop, running) = start(&subscription, settings(3), handler);
-    sleep(SECOND).await;
-    stop.by(Instant::now() + 5 * SECOND);
-    assert_eq!(running.await.unwrap().abandoned, 1);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_is_released() {
     let subscription = Scripted::unordered([Step::Returns(vec![("fast", None), ("slow", None)])]);
     let log = Log::default();

@@ -63,7 +63,7 @@ pub(super) async fn consume(job: &Arc<Job>) -> Result<(), Failure> {
         Broker::Kafka => (
             "kafka",
             // The shorter wait affects only the shutdown.
-            json!({"brokers": addrs, "topic": name, "group": name, "wait_ms": 1_000}),
+            json!({"brokers": addrs, "topic": name, "group": name, "wait_ms": 1_000, "retry_without_limit": true}),
         ),
     };
     let source = SourceRegistry::linked()?.build(kind, &options, &HostServices::new())?;

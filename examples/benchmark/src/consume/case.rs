@@ -37,6 +37,8 @@ pub(crate) enum Case {
     Fifo,
     /// As `fifo`, with a redrive policy
     FifoRedrive,
+    /// As `fifo`, with all messages in 20 groups
+    FifoTwentyGroups,
     /// As `fifo`, with `fifo_batches = true`
     FifoBatches,
     /// As `fifo-redrive`, with `fifo_batches = true`
@@ -58,6 +60,8 @@ pub(super) enum Messages {
     Short { min: usize, max: usize },
     /// An endless backlog of message groups in a FIFO queue.
     Fifo { redrive: bool },
+    /// An endless backlog in this number of FIFO groups, without a redrive policy.
+    Groups(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +90,7 @@ impl Case {
             Self::FifoRedrive | Self::FifoRedriveBatches => {
                 (20, 20, 5, Messages::Fifo { redrive: true })
             }
+            Self::FifoTwentyGroups => (20, 20, 5, Messages::Groups(20)),
             Self::Bulk => (20, 1, 50, Messages::Backlog),
         };
         Workload {
@@ -112,6 +117,7 @@ impl Choice for Case {
             Messages::Short { min, max } => &format!(", {min} to {max} per response"),
             Messages::Fifo { redrive: false } => ", FIFO",
             Messages::Fifo { redrive: true } => ", FIFO with redrive",
+            Messages::Groups(groups) => &format!(", FIFO with {groups} groups"),
         };
         let batches = match workload.fifo_batches {
             true => ", in batches",
@@ -128,7 +134,7 @@ impl Choice for Case {
 
 impl Workload {
     pub(super) fn is_fifo(self) -> bool {
-        matches!(self.messages, Messages::Fifo { .. })
+        matches!(self.messages, Messages::Fifo { .. } | Messages::Groups(_))
     }
 
     pub(super) fn queue_url(self, endpoint: &str) -> String {

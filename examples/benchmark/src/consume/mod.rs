@@ -2,6 +2,7 @@
 
 mod case;
 pub(crate) mod client;
+mod groups;
 mod queue;
 #[cfg(feature = "peers")]
 mod sdk;

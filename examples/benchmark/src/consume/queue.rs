@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::case::{Messages, Workload};
-use super::stored::{Stored, requested_messages};
+use super::groups::GroupLocks;
+use super::stored::{Stored, deleted_numbers, requested_messages};
 use crate::Failure;
 use crate::listener::{self, Handler};
 use crate::server::{QUEUE_ATTRIBUTES, batch_changed, operation, response};
@@ -67,6 +68,10 @@ impl MockQueue {
             stored: Stored::new(workload.messages == Messages::Hooks),
             workload,
             ledger: Arc::clone(&ledger),
+            groups: match workload.messages {
+                Messages::Groups(count) => Some(GroupLocks::new(count)),
+                _ => None,
+            },
         })?;
         Ok(Self {
             addr,
@@ -84,6 +89,7 @@ struct Responder {
     workload: Workload,
     stored: Stored,
     ledger: Arc<Mutex<Ledger>>,
+    groups: Option<GroupLocks>,
 }
 
 impl Responder {
@@ -96,7 +102,7 @@ impl Responder {
     async fn receive(&self, request: &[u8]) -> Option<Bytes> {
         self.round_trip().await;
         let count = match self.workload.messages {
-            Messages::Backlog | Messages::Hooks | Messages::Fifo { .. } => {
+            Messages::Backlog | Messages::Hooks | Messages::Fifo { .. } | Messages::Groups(_) => {
                 requested_messages(request)?
             }
             Messages::Short { min, max } => {
@@ -112,23 +118,29 @@ impl Responder {
                 1
             }
         };
+        let first = self.stored.reserve(count);
+        let group = match &self.groups {
+            Some(groups) => groups.lock(first..first + count).await?,
+            None => first,
+        };
+
         Ledger::lock(&self.ledger).in_flight += u32::try_from(count).ok()?;
         match self.workload.is_fifo() {
-            true => self.stored.next_group(count),
+            true => self.stored.group(group, first, count),
             false => self.stored.response(count),
         }
     }
 
     fn attributes(&self) -> Bytes {
-        let Messages::Fifo { redrive } = self.workload.messages else {
+        if !self.workload.is_fifo() {
             return Bytes::from_static(QUEUE_ATTRIBUTES);
-        };
+        }
 
         let mut attributes = json!({
             "QueueArn": "arn:aws:sqs:us-east-1:000000000000:hooks.fifo",
             "VisibilityTimeout": "30",
         });
-        if redrive {
+        if self.workload.messages == (Messages::Fifo { redrive: true }) {
             let policy = json!({
                 "deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead.fifo",
                 "maxReceiveCount": 5,
@@ -144,6 +156,9 @@ impl Responder {
             let mut ledger = Ledger::lock(&self.ledger);
             ledger.in_flight = ledger.in_flight.saturating_sub(count);
             ledger.counts.deleted += u64::from(count);
+        }
+        if let Some(groups) = &self.groups {
+            deleted_numbers(request).for_each(|number| groups.deleted(number));
         }
         self.round_trip().await;
     }

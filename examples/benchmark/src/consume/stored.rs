@@ -47,18 +47,21 @@ impl Stored {
         self.responses.get(messages.checked_sub(1)?).cloned()
     }
 
-    /// Returns a response with all messages of a new group. No later response has that group, so
-    /// a consumer never receives from a group that has messages in flight.
-    pub(super) fn next_group(&self, count: usize) -> Option<Bytes> {
+    /// Returns the first of `count` new sequence numbers.
+    pub(super) fn reserve(&self, count: usize) -> usize {
+        self.sequence.fetch_add(count, Ordering::Relaxed)
+    }
+
+    /// Returns a response with `count` messages of one group, which are numbered from `first`.
+    pub(super) fn group(&self, group: usize, first: usize, count: usize) -> Option<Bytes> {
         let mut messages = self.messages.get(..=count.checked_sub(1)?)?.to_vec();
-        let first = self.sequence.fetch_add(count, Ordering::Relaxed);
 
         for (number, message) in (first..).zip(&mut messages) {
             message["MessageId"] = message_id(number).into();
             message["ReceiptHandle"] = receipt_handle(number).into();
 
             let attributes = &mut message["Attributes"];
-            attributes["MessageGroupId"] = format!("group-{first}").into();
+            attributes["MessageGroupId"] = format!("group-{group}").into();
             attributes["MessageDeduplicationId"] = number.to_string().into();
             attributes["SequenceNumber"] = format!("1{number:019}").into();
         }
@@ -75,6 +78,14 @@ pub(super) fn requested_messages(request: &[u8]) -> Option<usize> {
     let digits = request[at + NAME.len()..].iter();
     let digits: Vec<u8> = digits.copied().take_while(u8::is_ascii_digit).collect();
     std::str::from_utf8(&digits).ok()?.parse().ok()
+}
+
+/// Returns the sequence numbers of the receipt handles in a request.
+pub(super) fn deleted_numbers(request: &[u8]) -> impl Iterator<Item = usize> {
+    memmem::find_iter(request, b"==\"").filter_map(|end| {
+        let start = request[..end].iter().rposition(|it| !it.is_ascii_digit())? + 1;
+        std::str::from_utf8(&request[start..end]).ok()?.parse().ok()
+    })
 }
 
 fn message_id(number: usize) -> String {

@@ -1,0 +1,142 @@
+//! Prefetching keeps quick handlers busy, and harms neither slow ones nor other consumers.
+//!
+//! A round trip to the simulated queue takes 5 ms on average.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::consume::{Consumer, ConsumerReport, Handler, Received, Settlement, Stop};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::redrive_queue::{Kind, RedriveQueue};
+use super::support::{Log, SECOND, settings};
+
+const MILLI: Duration = Duration::from_millis(1);
+const HANDLERS: usize = 4;
+const KINDS: [Kind; 2] = [Kind::OldestFirst, Kind::Fifo { groups: 100 }];
+
+fn backlog(kind: Kind, attempts: u32, messages: usize, seed: u64) -> RedriveQueue {
+    RedriveQueue::new(kind, attempts, &vec![Duration::ZERO; messages], seed)
+}
+
+fn start(queue: &RedriveQueue, handler: impl Handler) -> (Stop, JoinHandle<ConsumerReport>) {
+    let (queue, stop) = (Arc::new(queue.clone()), Stop::new());
+    let requested = stop.clone();
+    let running = async move {
+        Consumer::new(settings(HANDLERS))
+            .run(queue, handler, requested)
+            .await
+    };
+    (stop, tokio::spawn(running))
+}
+
+fn number(received: &Received) -> usize {
+    received.id().parse().unwrap()
+}
+
+/// Acknowledges the first 300 messages after a millisecond, and the others after `slow`.
+fn turning_slow(log: &Log, slow: Duration) -> impl Handler + use<> {
+    let log = log.clone();
+    move |received: Received| {
+        let running = log.begin(&received);
+        async move {
+            sleep(if number(&received) < 300 { MILLI } else { slow }).await;
+            drop(running);
+            Settlement::Ack
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_handlers_stay_busy_and_within_the_concurrency() {
+    for kind in KINDS {
+        let (queue, log, began) = (backlog(kind, 5, 2_000, 1), Log::default(), Instant::now());
+        let _running = start(&queue, log.acks_after(4 * MILLI));
+        queue.emptied().await;
+
+        let busy = (4 * MILLI * 2_000).div_duration_f64(began.elapsed()) / HANDLERS as f64;
+        assert!(
+            busy > 0.75,
+            "{kind:?}: the handlers were busy for {busy} of the time"
+        );
+        assert_eq!(log.get().max_running, HANDLERS, "{kind:?}");
+        assert!(queue.state().max_in_flight <= 11 * HANDLERS, "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_prefetched_for_slow_handlers_or_for_messages_with_few_attempts() {
+    for (handler_time, attempts) in [(2 * SECOND, 5), (200 * MILLI, 5), (MILLI, 1), (MILLI, 2)] {
+        // A FIFO message is in flight for exactly as long as it counts as in progress.
+        let queue = backlog(Kind::Fifo { groups: 100 }, attempts, 200, 1);
+        let _running = start(&queue, Log::default().acks_after(handler_time));
+        queue.emptied().await;
+        assert_eq!(
+            queue.state().max_in_flight,
+            HANDLERS,
+            "{handler_time:?}, {attempts} attempts"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_consumer_gets_the_prefetched_messages_of_handlers_that_have_turned_slow() {
+    for kind in KINDS {
+        let (queue, first, second) = (backlog(kind, 3, 380, 1), Log::default(), Log::default());
+        let _first = start(&queue, turning_slow(&first, 200 * SECOND));
+        sleep(SECOND).await;
+        let _second = start(&queue, second.acks_after(MILLI));
+
+        sleep(30 * SECOND).await;
+        assert_eq!(second.get().begun.len(), 80 - HANDLERS, "{kind:?}");
+        assert!(queue.state().dead.is_empty(), "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_starts_no_handler_after_its_deadline_and_dead_letters_no_unhandled_message() {
+    for seed in 0..60 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(1..=4));
+        let (queue, log) = (backlog(kind, attempts, 400, seed), Log::default());
+
+        for _ in 0..4 {
+            let (stop, running) = start(&queue, turning_slow(&log, 60 * SECOND));
+            sleep(MILLI * random.choice([50, 200, 2_000, 8_000]).unwrap()).await;
+            let grace_period = SECOND * random.choice([1, 25]).unwrap();
+            stop.by(Instant::now() + grace_period);
+
+            sleep(grace_period).await;
+            let begun = log.get().begun.len();
+            assert!(running.await.unwrap().is_complete(), "seed {seed}");
+            assert_eq!(log.get().begun.len(), begun, "seed {seed}");
+        }
+
+        let handled = BTreeSet::from_iter(log.get().begun.iter().map(|it| it.parse().unwrap()));
+        let dead = BTreeSet::from_iter(queue.state().dead.clone());
+        assert!(
+            dead.is_subset(&handled),
+            "seed {seed}: {:?}",
+            dead.difference(&handled)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_good_fifo_message_is_dead_lettered_behind_a_poison_message() {
+    let queue = backlog(Kind::Fifo { groups: 20 }, 3, 1_000, 1);
+    let handler = Log::default().handler(MILLI, |received| {
+        // The followers in its group fail once each.
+        let is_follower = number(received) > 500 && number(received).is_multiple_of(20);
+        match number(received) == 500 || is_follower && received.redelivery_count() == Some(1) {
+            true => Settlement::Retry,
+            false => Settlement::Ack,
+        }
+    });
+    let _running = start(&queue, handler);
+
+    queue.emptied().await;
+    assert_eq!(queue.state().dead, [500]);
+}
