@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use dispatch_api::consume::{
     Consumer, LogObserver, Observer, Received, SettleError, Settlement, SourceError, Stop,
-    SubscriptionPlan,
 };
 use dispatch_api::{ErrorClass, Outgoing, Sender};
 use sink_testkit::doubles::MemoryQueue;
