@@ -12,7 +12,7 @@ use rdkafka::Timestamp;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::future_producer::Delivery;
 
-use super::cluster::{Cluster, Fault, Leader, Place};
+use super::cluster::{Cluster, Fault, Leader, PARTITIONS, Place};
 use super::ledger::{Ledger, RecordId};
 use super::scenario::{MESSAGE_TIMEOUT, OVERSTAY, REQUESTS_IN_FLIGHT, Scenario};
 use crate::producer::client::{NativeResult, ProducerClient, Rejected, Ticket};
@@ -224,12 +224,17 @@ fn finish(
     })
 }
 
-/// Returns a record that carries its id as its timestamp.
+/// Returns a record that carries its id as its timestamp, and whose key selects `partition`.
 pub(super) fn record(id: RecordId, partition: i32) -> Record {
-    let mut record = Record::new(None, None, []);
+    let mut records = (0..=u8::MAX).map(|key| Record::new(Some(vec![key].into()), None, []));
+    let mut record = records.find(|it| partition_of(it) == partition).unwrap();
     record.timestamp = Some(id as i64);
-    record.partition = Some(partition);
     record
+}
+
+fn partition_of(record: &Record) -> i32 {
+    let partitions = PARTITIONS.cast_unsigned().try_into().unwrap();
+    record.likely_partition(partitions).cast_signed()
 }
 
 impl ProducerClient for Client {
@@ -243,7 +248,7 @@ impl ProducerClient for Client {
         assert!(!client.is_purged, "a purged client was given a record");
         let place = Place {
             topic: topic.parse().unwrap(),
-            partition: record.partition.unwrap(),
+            partition: partition_of(record),
         };
 
         let is_missing = client.missing_topics.contains(&place.topic);

@@ -170,9 +170,8 @@ impl<C: ProducerClient> State<C> {
         if fatal.is_some() {
             self.purge();
         }
-        // A fatal error need not be caused by this record. A retry's copy can name a partition that
-        // was added after the last lookup.
-        let is_curable = fatal.map_or(code == Code::UnknownPartition, |it| !errors::is_config(it));
+        // A fatal error need not be caused by this record.
+        let is_curable = fatal.is_some_and(|it| !errors::is_config(it));
         let code = fatal.filter(|it| errors::is_config(*it)).unwrap_or(code);
 
         let topic = self.topic(key);
