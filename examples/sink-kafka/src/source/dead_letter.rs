@@ -121,6 +121,8 @@ impl Shared {
         delay: Duration,
     ) {
         if self.context.offsets().mark_spent(record_id) {
+            // The record's key continues.
+            self.context.wakeup.notify_one();
             self.runtime
                 .spawn(move_spent(Arc::downgrade(self), record_id, record, delay));
         }

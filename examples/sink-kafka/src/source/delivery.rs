@@ -13,8 +13,11 @@ use super::Shared;
 use super::record::StoredRecord;
 use super::record_id::RecordId;
 
-/// The shortest delay before a record is redelivered from memory. It prevents a busy loop.
-const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a record is redelivered after a failure other than its handler's.
+pub(super) const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
+
+/// The shortest delay of a retry in place. It prevents a busy loop.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The longest retry delay that a consumer with `until_empty` waits for by itself.
 const MAX_AWAITED_DELAY: Duration = Duration::from_secs(60);
@@ -82,7 +85,7 @@ impl KafkaDelivery {
             Err(error) if error.code() == "NotRepeatable" => Err(error.into()),
             Err(error) => {
                 // If the partition is lost, its new owner redelivers the record.
-                let _ = self.retry_in_place(next, delay);
+                let _ = self.retry_in_place(next, delay.max(REDELIVERY_DELAY));
                 Err(error.into())
             }
         }
@@ -99,11 +102,9 @@ impl KafkaDelivery {
         if !offsets.is_held(self.record_id) {
             return Err(SettleError::Lost(None));
         }
-        offsets.buffer.retry(
-            self.record_id,
-            Instant::now() + REDELIVERY_DELAY,
-            Arc::new(record),
-        );
+        // A receive applies the rest of a longer delay, from the record's mark.
+        let due = Instant::now() + delay.clamp(MIN_RETRY_DELAY, REDELIVERY_DELAY);
+        offsets.buffer.retry(self.record_id, due, Arc::new(record));
         self.shared.context.wakeup.notify_one();
         Ok(())
     }
@@ -111,6 +112,12 @@ impl KafkaDelivery {
     async fn commit(&self, is_copied: bool) -> Result<(), SettleError> {
         self.is_back.store(true, Ordering::Relaxed);
         let committed = self.shared.commit(self.record_id).await;
+        if committed.is_err() {
+            self.shared
+                .context
+                .offsets()
+                .failure_reported(self.record_id);
+        }
         committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
 

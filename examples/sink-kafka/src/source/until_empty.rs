@@ -12,6 +12,7 @@ use dispatch_api::consume::{Delivery, SourceError};
 use tokio::time::Instant;
 
 use super::Shared;
+use super::delivery::REDELIVERY_DELAY;
 
 const WITHHELD: &str = "MessagesWithheld";
 
@@ -87,8 +88,12 @@ impl Shared {
             }
 
             self.check_leaders(&mut remaining).await?;
+            // The caller waits for the delays that it has asked for, but the source can add one.
+            let next_delayed = self.context.offsets().buffer.next_delayed();
+            let is_retry_near =
+                next_delayed.is_some_and(|it| it <= Instant::now() + REDELIVERY_DELAY);
             let unfinished = self.unfinished(&remaining)?;
-            if unfinished.is_empty() && self.context.offsets().has_joined {
+            if unfinished.is_empty() && !is_retry_near && self.context.offsets().has_joined {
                 return Ok(Vec::new());
             }
             remaining.advance(unfinished, Instant::now())?;
