@@ -31,19 +31,17 @@ pub(crate) const SINGLE: &str = "single";
 /// requests of this mode.
 pub(crate) const SHARED: &str = "shared";
 
-/// The source's mode, in which each record goes to one member of the consumer group.
+/// The source's mode, in which each record goes to one member of the consumer group, and an
+/// `out_retry` sink stores the retries.
 const GROUP: &str = "group";
-/// The mode of a source that a registry builds, which appends its retry copies to its own topic.
-const REGISTRY: &str = "registry";
+/// The mode of a source without that sink.
+const IN_PLACE: &str = "in-place";
 /// The source's timeout, which is long enough for the mock cluster to admit a group member after
 /// another has left.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The adapter that tests the plugin against an in-process mock cluster.
-pub(crate) struct Mocked {
-    /// Whether [`of_registry_source`] is among the modes.
-    pub(crate) has_registry_mode: bool,
-}
+pub(crate) struct Mocked;
 
 #[async_trait]
 impl Adapter for Mocked {
@@ -53,9 +51,7 @@ impl Adapter for Mocked {
 
     fn profiles(&self) -> Vec<Profile> {
         let source = of_source().with_capabilities([Capability::SourceProxy]);
-        let mut profiles = vec![of_sink(SINGLE), of_sink(SHARED), source];
-        profiles.extend(self.has_registry_mode.then(of_registry_source));
-        profiles
+        vec![of_sink(SINGLE), of_sink(SHARED), source]
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
@@ -217,9 +213,10 @@ pub(crate) fn of_source() -> Profile {
     profile
 }
 
-/// Returns the profile of the source as a worker builds it.
-pub(crate) fn of_registry_source() -> Profile {
-    let mut profile = of_source().with_capabilities([Capability::OwnCopies]);
-    REGISTRY.clone_into(&mut profile.mode);
+/// Returns the profile of a source that retries in place, as a worker's does.
+pub(crate) fn of_source_in_place() -> Profile {
+    let mut profile = of_source().with_capabilities([Capability::SingleRetry, Capability::Delay]);
+    profile.capabilities.remove(&Capability::Copies);
+    IN_PLACE.clone_into(&mut profile.mode);
     profile
 }

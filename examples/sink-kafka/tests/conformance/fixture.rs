@@ -287,7 +287,9 @@ impl Fixture for TopicFixture {
             own.properties.insert(name.to_owned(), value);
         }
 
-        if self.profile.has(Capability::OwnCopies) {
+        // The suite expects a source that publishes copies to reject a plan without a sink, as one
+        // that is built by name does.
+        if self.profile.has(Capability::Copies) {
             let registry = SourceRegistry::with([&sink_kafka::SOURCE_PLUGIN]).unwrap();
             let built = registry.build("kafka", &json!(own), &HostServices::new());
             return Ok(built.map_err(|error| error.to_string())?.source);

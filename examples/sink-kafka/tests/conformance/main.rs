@@ -21,41 +21,53 @@ mod wire;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use sink_testkit::conformance::{self, Adapter, ExtraCase};
+use sink_testkit::conformance::{self, Adapter, Case, ExtraCase};
 
-use self::adapter::{Mocked, of_registry_source};
+use self::adapter::{Mocked, of_source_in_place};
 use self::test_size::sized;
 
-/// The cases that a source from a registry runs at the small size. It differs from any other source
-/// only in its retries.
-const REGISTRY_CASES: [&str; 4] = [
+/// The cases that expect a retry's count or delay to outlast its subscription. A source that retries
+/// in place keeps both in memory.
+const NEED_STORED_RETRIES: [&str; 3] = [
     "retry_brings_the_same_message_back",
-    "retry_storm_loses_nothing",
-    "copy_that_fails_counts_as_an_attempt",
-    "redrive_takes_only_what_is_spent",
+    "retry_after_comes_when_its_delay_is_over",
+    "redrive_moves_a_spent_message_once",
 ];
 
-fn registry_case(id: &str) -> ExtraCase {
-    let profile = of_registry_source();
-    let mut cases = conformance::cases_of(&profile).into_iter();
-    let case = cases.find(|case| case.id == id).unwrap();
+/// Returns the cases of a source that retries in place. It differs from the other only in its retries,
+/// so the small size omits the other subjects.
+fn cases_in_place() -> Vec<ExtraCase> {
+    let profile = of_source_in_place();
+    let mut cases = conformance::cases_of(&profile);
+    cases.retain(|case| {
+        let is_related = ["retry", "redrive", "order"]
+            .iter()
+            .any(|it| case.id.contains(it));
+        let applies = case.capabilities.iter().all(|it| profile.has(*it))
+            && case
+                .faults
+                .iter()
+                .all(|it| profile.plays(case.operation, *it));
+        applies && sized(is_related, true) && !NEED_STORED_RETRIES.contains(&case.id)
+    });
 
-    ExtraCase::new(format!("{}::{id}", profile.mode), case.rule, move || {
-        let adapter: Arc<dyn Adapter> = Arc::new(Mocked {
-            has_registry_mode: true,
-        });
-        let run = move || conformance::run_case(&adapter, &of_registry_source(), &case, 1);
-        async { tokio::task::spawn_blocking(run).await.unwrap() }
-    })
+    let extra = |case: Case| {
+        ExtraCase::new(
+            format!("{}::{}", profile.mode, case.id),
+            case.rule,
+            move || {
+                let adapter: Arc<dyn Adapter> = Arc::new(Mocked);
+                let run = move || conformance::run_case(&adapter, &of_source_in_place(), &case, 1);
+                async { tokio::task::spawn_blocking(run).await.unwrap() }
+            },
+        )
+    };
+    cases.into_iter().map(extra).collect()
 }
 
 fn main() -> ExitCode {
     // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
     openssl_sys::init();
 
-    let adapter = Mocked {
-        has_registry_mode: sized(false, true),
-    };
-    let extra = sized(REGISTRY_CASES.map(registry_case).into(), Vec::new());
-    conformance::main_with(adapter, sized(194, 235), extra)
+    conformance::main_with(Mocked, sized(194, 232), cases_in_place())
 }

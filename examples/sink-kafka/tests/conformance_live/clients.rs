@@ -28,7 +28,9 @@ pub(crate) fn trials(topics: &Arc<Topics>, secure: Option<&Listener>) -> Vec<Tri
         Trial::test(format!("client::{name}"), move || {
             let topic = HostServices::new().new_envelope_id().to_string();
             let limit = MAX_BATCH_BYTES.to_string();
-            topics.create(&topic, 1, &[("max.message.bytes", &limit)])?;
+            for name in [&topic, &format!("dead-{topic}")] {
+                topics.create(name, 1, &[("max.message.bytes", &limit)])?;
+            }
             test(listener.options(&topic, TIMEOUT));
             Ok(())
         })
@@ -64,11 +66,13 @@ async fn round_trip(mut options: Value, codec: &str) {
         .unwrap();
 
     options["group"] = options["topic"].clone();
+    options["max_attempts"] = 2.into();
+    options["dead_letter"] = format!("dead-{}", options["topic"].as_str().unwrap()).into();
     let source = SourceRegistry::linked()
         .unwrap()
         .build("kafka", &options, &services);
     let subscription = source.unwrap().open().await.unwrap();
-    // The retry goes through the source's own producer, which must compress and authenticate too.
+    // The dead letter goes through the source's own producer, which must compress and authenticate too.
     for attempt in [1, 2] {
         let mut received = subscription.receive(NonZeroUsize::MIN).await.unwrap();
         let delivery = received.pop().expect("a record arrives");

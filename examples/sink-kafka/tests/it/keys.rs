@@ -1,9 +1,12 @@
 //! A `Consumer` on a topic with few keys.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::Sink as _;
 use dispatch_api::consume::{Consumer, ConsumerSettings, Received};
+use dispatch_api::message::Content;
 use dispatch_api::routes::RateLimit;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
@@ -12,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::consuming::{STEP_TIMEOUT, put};
 use crate::rejections::{source, until_committed};
-use crate::support::Cluster;
+use crate::support::{Cluster, ctx, envelope_of};
 
 /// Starts a cluster whose records have the key `a`, and their numbers as bodies.
 fn backlog(partitions: i32, records: u32) -> Cluster {
@@ -72,18 +75,29 @@ async fn a_key_continues_while_its_commit_is_pending() {
 }
 
 #[tokio::test]
-async fn a_stored_retry_releases_no_other_record() {
-    let (cluster, table) = (backlog(1, 100), Table::default());
+async fn a_stored_copy_releases_no_other_record() {
+    let (cluster, table) = (Cluster::start(1), Table::default());
+    let sink = Arc::new(cluster.sink(&json!({"timeout_ms": 60_000})));
+    for number in 0..100 {
+        sink.deliver(&envelope_of(number.to_string()), &ctx())
+            .await
+            .unwrap();
+    }
     let rows = table.clone();
-    let handler = async move |received: Received| match (
-        received.json::<u32>()? % 20,
-        received.redelivery_count(),
-    ) {
-        (0, Some(1)) => Err("the first attempt fails".into()),
-        _ => rows.insert(&received),
+    let handler = async move |received: Received| {
+        let Content::Inline(body) = &received.message().unwrap().content else {
+            unreachable!("the bodies are small");
+        };
+        let number: u32 = serde_json::from_slice(body).unwrap();
+        if number.is_multiple_of(20) && received.redelivery_count() == Some(1) {
+            return Err("the first attempt fails".into());
+        }
+        rows.0.send_modify(|rows| rows.push(number));
+        Ok(())
     };
 
-    let queue = source(&cluster, json!({}));
+    let mut queue = source(&cluster, json!({}));
+    queue.plan.out_retry = Some(sink);
     let report = Consumer::default()
         .run_until(queue, handler, table.has(100))
         .await
@@ -95,6 +109,7 @@ async fn a_stored_retry_releases_no_other_record() {
 #[tokio::test]
 async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
     let (cluster, table) = (backlog(1, 500), Table::default());
+    cluster.mock.create_topic("dead", 1, 1).unwrap();
     let (rows, largest) = (table.clone(), watch::Sender::new(0));
     let size = largest.clone();
     let handler = async move |all: Vec<Received>| {
@@ -110,8 +125,8 @@ async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
 
     let consumer = Consumer::default()
         .many_per_key()
-        .retry_pause(10 * STEP_TIMEOUT);
-    let queue = source(&cluster, json!({}));
+        .retry_pause(Duration::from_millis(10));
+    let queue = source(&cluster, json!({"max_attempts": 2, "dead_letter": "dead"}));
     let report = consumer
         .run_batches_until(queue, 64, STEP_TIMEOUT, handler, table.has(480))
         .await
@@ -119,8 +134,13 @@ async fn a_call_has_many_records_of_a_key_and_only_the_bad_ones_fail() {
 
     assert_eq!(table.rows(), Vec::from_iter((0..100).chain(120..500)));
     assert_eq!(
-        (report.acked, report.retried, *largest.borrow()),
-        (480, 20, 64)
+        (
+            report.acked,
+            report.retried,
+            report.dead_lettered,
+            *largest.borrow()
+        ),
+        (480, 20, 20, 64)
     );
 }
 
@@ -215,6 +235,37 @@ async fn a_consumer_whose_commits_fail_stops_and_is_unhealthy_until_one_succeeds
 }
 
 #[tokio::test]
+async fn a_failing_commit_shows_in_the_health_and_in_the_report() {
+    // Whether commits succeed again before the stop; then the acked and unsettled records.
+    for (recovers, expected) in [(false, (0, 5)), (true, (5, 0))] {
+        let (cluster, table) = (backlog(1, 5), Table::default());
+        crate::positions::reject_commits(&cluster, 10_000);
+        let (rows, consumer) = (table.clone(), Consumer::default());
+        let handler = async move |received| rows.insert(&received);
+        let mut health = consumer.health();
+        let mut reaches = async |state| {
+            let reached = health.wait_for(|it| it.as_str() == state);
+            timeout(STEP_TIMEOUT, reached).await.unwrap().unwrap();
+        };
+
+        let stop = async {
+            table.has(5).await;
+            reaches("settlements_failing").await;
+            if recovers {
+                cluster
+                    .mock
+                    .clear_request_errors(RDKafkaApiKey::OffsetCommit);
+                reaches("ok").await;
+            }
+        };
+        let queue = source(&cluster, json!({}));
+        let report = consumer.run_until(queue, handler, stop).await.unwrap();
+
+        assert_eq!((report.acked, report.unsettled), expected, "{report:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_lone_handler_takes_the_partitions_in_turn() {
     let (cluster, table) = (backlog(2, 2_000), Table::default());
     let rows = table.clone();
@@ -274,7 +325,8 @@ async fn acks_that_a_rebalance_interrupts_raise_no_alarm() {
     };
     let report = consumer.run_until(queue, handler, stop).await.unwrap();
 
-    assert!(report.unsettled >= 3, "{report:?}");
+    // Each record was handled under both assignments.
+    assert_eq!((report.acked, report.unsettled), (20, 0), "{report:?}");
 }
 
 #[tokio::test]

@@ -5,18 +5,17 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::consume::{
-    Consumer, ConsumerSettings, Received, Settlement, Source as _, Stop, SubscriptionPlan,
-};
+use dispatch_api::consume::{Consumer, ConsumerSettings, Received, Settlement, Stop};
+use dispatch_api::message::{Content, DEFAULT_INLINE_MAX_BYTES, Message};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::consuming::put;
-use crate::support::Cluster;
+use crate::rejections::source;
+use crate::support::{Cluster, ctx, envelope_of};
 use crate::wait::HANG_TIMEOUT;
-use crate::{consuming, rejections};
 
 const KEYS: usize = 6;
 const RECORDS: usize = 600;
@@ -45,21 +44,26 @@ struct Calls {
 async fn run(input: Input) -> (usize, bool) {
     let cluster = Cluster::start(1);
     let texts = Vec::from_iter((0..RECORDS).map(|it| it.to_string()));
-    let record = |number: usize| (texts[number % KEYS].as_bytes(), texts[number].as_bytes());
+    // A retry sink copies only webhook messages.
+    let hook =
+        |it| Message::for_delivery(&envelope_of(it), &ctx(), DEFAULT_INLINE_MAX_BYTES).encode();
+    let hooks = Vec::from_iter(texts.iter().map(hook));
+    let record = |number: usize| (texts[number % KEYS].as_bytes(), hooks[number].as_bytes());
     put(&cluster, &Vec::from_iter((0..RECORDS).map(record)), &[]);
-    let subscription = match input {
-        Input::WithCopies => rejections::source(&cluster, json!({})).open().await,
-        _ => {
-            let source = consuming::source(&cluster, "workers", &[]);
-            source.open(&SubscriptionPlan::new()).await
-        }
-    };
+    let mut source = source(&cluster, json!({}));
+    if input == Input::WithCopies {
+        source.plan.out_retry = Some(Arc::new(cluster.sink(&json!({}))));
+    }
+    let subscription = source.open().await;
 
     let is_endless = input == Input::EndlessOutage;
     let (calls, stop) = (Arc::new(watch::Sender::new(Calls::default())), Stop::new());
     let mut progress = calls.subscribe();
     let handler = move |received: Received| {
-        let number: usize = received.json().unwrap();
+        let Content::Inline(body) = &received.message().unwrap().content else {
+            unreachable!("the bodies are small");
+        };
+        let number: usize = serde_json::from_slice(body).unwrap();
         let mut settlement = Settlement::Ack;
         calls.send_modify(|calls| {
             if is_endless || calls.failed < FAILURES {

@@ -1,5 +1,7 @@
 //! Tests the plugin through the registries, as a host uses it.
 
+use std::sync::Arc;
+
 use dispatch_api::consume::SourceRegistry;
 use dispatch_api::plugin::{HostServices, Registry, Restrictions};
 use rdkafka::Message as _;
@@ -108,7 +110,7 @@ async fn a_source_built_by_kind_retries_and_dead_letters_a_raw_record() {
         source.unwrap().open().await.unwrap()
     };
     let workers = open(json!({"topic": TOPIC, "max_attempts": 2, "dead_letter": "dead"})).await;
-    let dead = open(json!({"topic": "dead"})).await;
+    let dead = open(json!({"topic": "dead", "retry_without_limit": true})).await;
     for (subscription, attempt) in [(&workers, 1), (&workers, 2), (&dead, 1)] {
         let delivery = next(&**subscription).await;
         let received = delivery.received();
@@ -138,5 +140,41 @@ fn kerberos_counts_as_the_host_identity() {
             .build("kafka", &options, &services);
         let denied = built.is_err_and(|error| error.to_string().contains("Kerberos identity"));
         assert_eq!(denied, is_denied, "{options}");
+    }
+}
+
+#[tokio::test]
+async fn a_source_built_by_kind_needs_a_limit_or_the_choice_to_have_none() {
+    let cluster = Cluster::start(1);
+    cluster.mock.create_topic("dead", 1, 1).unwrap();
+    let missing = Err("AttemptLimitMissing".to_owned());
+    for (mut options, has_retry_sink, expected) in [
+        (json!({}), false, missing.clone()),
+        (json!({"retry_without_limit": false}), false, missing),
+        (json!({"retry_without_limit": true}), false, Ok(())),
+        (
+            json!({"max_attempts": 3, "dead_letter": "dead"}),
+            false,
+            Ok(()),
+        ),
+        (json!({}), true, Ok(())),
+    ] {
+        options["brokers"] = json!([cluster.mock.bootstrap_servers()]);
+        options["topic"] = TOPIC.into();
+        options["group"] = "workers".into();
+        let registry = SourceRegistry::linked().unwrap();
+        let mut built = registry
+            .build("kafka", &options, &HostServices::new())
+            .unwrap();
+        built.plan.out_retry = has_retry_sink.then(|| Arc::new(cluster.sink(&json!({}))) as _);
+
+        let checked = built.source.check_plan(&built.plan);
+        for result in [checked, built.open().await.map(drop)] {
+            assert_eq!(
+                result.map_err(|it| it.code().to_owned()),
+                expected,
+                "{options}"
+            );
+        }
     }
 }

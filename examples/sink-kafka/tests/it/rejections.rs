@@ -14,11 +14,13 @@ use crate::consuming::{STEP_TIMEOUT, assert_nothing_arrives, max, next, put};
 use crate::support::{Cluster, TOPIC};
 use crate::wait::until;
 
+/// Builds a source by name. Without `max_attempts`, it retries without limit.
 pub(crate) fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
     options["brokers"] = json!([cluster.mock.bootstrap_servers()]);
     options["topic"] = TOPIC.into();
     options["group"] = "workers".into();
     options["wait_ms"] = 300.into();
+    options["retry_without_limit"] = options.get("max_attempts").is_none().into();
     let registry = SourceRegistry::linked().unwrap();
     registry
         .build("kafka", &options, &HostServices::new())
@@ -96,11 +98,7 @@ async fn a_buffer_full_of_rejected_dead_letters_is_reported_until_they_are_store
 async fn a_run_until_empty_does_not_end_while_a_long_retry_exists_only_in_memory() {
     let cluster = Cluster::start(1);
     cluster.mock.create_topic("dead", 1, 1).unwrap();
-    put(&cluster, &[(&b"k"[..], &b"bad"[..]); 2], &[]);
-    let invalid = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
-    cluster
-        .mock
-        .request_errors(RDKafkaApiKey::Produce, &[invalid; 100]);
+    put(&cluster, &[(b"a", b"bad"), (b"b", b"bad")], &[]);
 
     let options = json!({"max_attempts": 2, "dead_letter": "dead"});
     let subscription = source(&cluster, options).open().await.unwrap();
@@ -108,13 +106,10 @@ async fn a_run_until_empty_does_not_end_while_a_long_retry_exists_only_in_memory
     let (short, long) = (next(&*subscription).await, next(&*subscription).await);
 
     // A consumer waits for this delay by itself.
-    short
-        .retry_after(Duration::from_secs(60))
-        .await
-        .unwrap_err();
+    short.retry_after(Duration::from_secs(60)).await.unwrap();
     assert_nothing_arrives(&*subscription).await;
 
-    long.retry_after(Duration::from_secs(61)).await.unwrap_err();
+    long.retry_after(Duration::from_secs(61)).await.unwrap();
     // The error must continue when less than a minute remains.
     for _ in 0..5 {
         let error = subscription.receive(max(1)).await.unwrap_err();

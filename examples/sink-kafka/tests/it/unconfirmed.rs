@@ -3,14 +3,13 @@
 //! librdkafka reports both as stored. The mock cluster accepts any sequence number, as a partition of
 //! a new topic does, so it does not have the first.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::consume::{SettleError, Subscription};
+use dispatch_api::consume::SettleError;
 use dispatch_api::{Outcome, Receipt, Sink as _};
 use rdkafka::Message as _;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Error};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::consuming::{put, take};
 use crate::rejections::{source, until_committed};
@@ -60,46 +59,26 @@ async fn a_record_without_an_offset_is_stored_only_if_the_broker_reports_a_dupli
     }
 }
 
-/// Consumes the records `a`, `b` and `c`, and retries each. The copy of `b` is rejected.
-async fn retry_three_records(cluster: &Cluster, mut options: Value) -> Arc<dyn Subscription> {
-    // No two of these fit into one batch.
-    let body = &vec![b'x'; 200_000][..];
-    put(cluster, &[(b"a", body), (b"b", body), (b"c", body)], &[]);
-    options["timeout_ms"] = 60_000.into();
-    let subscription = source(cluster, options).open().await.unwrap();
-
-    let [a, b, c] = take(&*subscription, 3).await.try_into().unwrap();
-    a.retry().await.unwrap();
-    let both = async { tokio::join!(biased; b.retry(), c.retry()) };
-    let (b, c) = with_first_batch_rejected(cluster, NOT_LEADER, both).await;
-
-    assert!(matches!(b, Err(SettleError::Unknown(_))), "{b:?}");
-    c.unwrap();
-    subscription
-}
-
 #[tokio::test]
 async fn an_unconfirmed_dead_letter_is_repeated_before_its_original_is_committed() {
     let cluster = Cluster::start(1);
     cluster.mock.create_topic("dead", 1, 1).unwrap();
-    let options = json!({"max_attempts": 1, "dead_letter": "dead"});
-    let _subscription = retry_three_records(&cluster, options).await;
+    // No two of these fit into one batch.
+    let body = &vec![b'x'; 200_000][..];
+    put(&cluster, &[(b"a", body), (b"b", body), (b"c", body)], &[]);
+    let options = json!({"max_attempts": 1, "dead_letter": "dead", "timeout_ms": 60_000});
+    let subscription = source(&cluster, options).open().await.unwrap();
+
+    let [a, b, c] = take(&*subscription, 3).await.try_into().unwrap();
+    a.retry().await.unwrap();
+    let both = async { tokio::join!(biased; b.retry(), c.retry()) };
+    let (b, c) = with_first_batch_rejected(&cluster, NOT_LEADER, both).await;
+
+    assert!(matches!(b, Err(SettleError::Unknown(_))), "{b:?}");
+    c.unwrap();
 
     until_committed(&cluster, 3).await;
     let dead = cluster.stored_in("dead", 3);
     let keys = Vec::from_iter(dead.iter().map(|record| record.key().unwrap()));
     assert_eq!(keys, [b"a", b"c", b"b"]);
-}
-
-#[tokio::test]
-async fn a_record_whose_copy_is_unconfirmed_is_retried_in_place() {
-    let cluster = Cluster::start(1);
-    let subscription = retry_three_records(&cluster, json!({})).await;
-
-    let retries = take(&*subscription, 3).await;
-    for retry in &retries {
-        assert_eq!(retry.received().redelivery_count(), Some(2));
-    }
-    cluster.stored(5);
-    until_committed(&cluster, 1).await;
 }

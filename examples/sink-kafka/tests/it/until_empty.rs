@@ -10,6 +10,7 @@ use std::time::Duration;
 use dispatch_api::consume::{
     Consumer, ConsumerHealth, ConsumerSettings, Observer, Received, Settlement, Stop, Subscription,
 };
+use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, Message};
 use futures_util::future::join_all;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use serde_json::json;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::consuming::{max, put};
 use crate::rejections::source;
-use crate::support::Cluster;
+use crate::support::{Cluster, ctx, envelope};
 use crate::wait::{HANG_TIMEOUT, until};
 
 const BACKLOG: usize = 200;
@@ -31,7 +32,9 @@ enum Input {
     ForeignCopiesAndSlowCommits,
     LateRecord,
     Retry,
-    LastRetryAndSlowFetches,
+    /// The source delays this retry by itself.
+    LastRetryWithoutDelay,
+    LastCopyAndSlowFetches,
     PausedPartition,
     Rebalance,
     StartAtEnd,
@@ -71,11 +74,20 @@ async fn prepare(input: Input, cluster: &Cluster) -> Arc<dyn Subscription> {
             });
         }
         Input::StartAtEnd => options["start"] = "latest".into(),
-        Input::LateRecord | Input::Retry | Input::LastRetryAndSlowFetches => {}
+        Input::LateRecord
+        | Input::Retry
+        | Input::LastRetryWithoutDelay
+        | Input::LastCopyAndSlowFetches => {}
     }
-    put(cluster, &[(&b"k"[..], &[0; 100][..]); BACKLOG], &[]);
+    // A retry sink copies only webhook messages.
+    let hook = Message::for_delivery(&envelope(), &ctx(), DEFAULT_INLINE_MAX_BYTES).encode();
+    put(cluster, &[(&b"k"[..], hook.as_bytes()); BACKLOG], &[]);
 
-    let subscription = source(cluster, options).open().await.unwrap();
+    let mut source = source(cluster, options);
+    if input == Input::LastCopyAndSlowFetches {
+        source.plan.out_retry = Some(Arc::new(cluster.sink(&json!({"timeout_ms": 60_000}))));
+    }
+    let subscription = source.open().await.unwrap();
     if input == Input::ForeignCopiesAndSlowCommits {
         let delay = Duration::from_millis(50);
         cluster.mock.broker_round_trip_time(1, delay).unwrap();
@@ -104,7 +116,11 @@ async fn run(input: Input) -> (usize, bool) {
                 return Settlement::RetryAfter(Duration::from_secs(1));
             }
             let is_last = acked.borrow().len() == BACKLOG - 1;
-            if input == Input::LastRetryAndSlowFetches && is_last && !*slow_fetches.borrow() {
+            let is_first_attempt = received.redelivery_count() == Some(1);
+            if input == Input::LastRetryWithoutDelay && is_last && is_first_attempt {
+                return Settlement::Retry;
+            }
+            if input == Input::LastCopyAndSlowFetches && is_last && !*slow_fetches.borrow() {
                 drop(slow_fetches.wait_for(|it| *it).await);
                 return Settlement::Retry;
             }
@@ -131,7 +147,7 @@ async fn run(input: Input) -> (usize, bool) {
                     .mock
                     .request_errors(RDKafkaApiKey::Heartbeat, &errors);
             }
-            Input::LastRetryAndSlowFetches => {
+            Input::LastCopyAndSlowFetches => {
                 // The pauses let the client report the end, and finish its open fetch.
                 drop(progress.wait_for(|ids| ids.len() == BACKLOG - 1).await);
                 sleep(Duration::from_secs(1)).await;
@@ -169,7 +185,8 @@ async fn a_run_until_empty_handles_the_whole_backlog_stays_healthy_and_ends() {
         (Input::ForeignCopiesAndSlowCommits, 200),
         (Input::LateRecord, 201),
         (Input::Retry, 200),
-        (Input::LastRetryAndSlowFetches, 200),
+        (Input::LastRetryWithoutDelay, 200),
+        (Input::LastCopyAndSlowFetches, 200),
         (Input::PausedPartition, 200),
         (Input::Rebalance, 200),
         (Input::StartAtEnd, 0),

@@ -36,8 +36,8 @@ struct Row {
     starts_at_end: bool,
     has_retry_sink: bool,
     change: Option<Change>,
-    /// Whether the retries are expected to leave no copies in the topic.
-    retries_in_place: bool,
+    /// Whether the retries are expected to leave copies in the topic.
+    has_copies: bool,
     /// Part of a warning that the source must log.
     logs: &'static str,
     /// The owner's setting that discards records, which the sink's diagnosis must name.
@@ -71,7 +71,6 @@ fn rows() -> Vec<Row> {
     };
     let compacted = |name| Row {
         topic: COMPACT,
-        retries_in_place: true,
         discarded_by: Some("cleanup.policy"),
         ..named(name)
     };
@@ -80,16 +79,16 @@ fn rows() -> Vec<Row> {
         compacted("compaction"),
         Row {
             user: Some(User::Writer),
-            starts_at_end: true,
+            has_retry_sink: true,
+            has_copies: true,
             logs: "DescribeConfigs",
-            ..named("documented_permissions")
+            ..named("documented_permissions_of_a_retry_sink")
         },
         Row {
             user: Some(User::Reader),
             producer: Some(&[]),
-            retries_in_place: true,
-            logs: "AuthorizationFailed",
-            ..named("no_permission_to_write")
+            starts_at_end: true,
+            ..named("documented_permissions")
         },
         Row {
             rejecting_dead_letters: &[("max.message.bytes", "1000")],
@@ -132,14 +131,6 @@ fn rows() -> Vec<Row> {
             topic: &[("max.message.bytes", "30000")],
             failing: Failing::Random(20_000),
             ..named("room_for_one_record_per_batch")
-        },
-        Row {
-            topic: &[("max.message.bytes", "2110")],
-            producer: Some(&[]),
-            failing: Failing::Random(2_000),
-            retries_in_place: true,
-            logs: "max.message.bytes",
-            ..named("no_room_for_the_retry_header")
         },
         Row {
             rejecting_dead_letters: COMPACT,

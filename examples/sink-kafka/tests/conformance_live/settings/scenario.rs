@@ -41,9 +41,9 @@ pub(super) fn run(row: Row, topics: &Topics, secure: Listener) {
         None => Listener::plaintext(topics.brokers()).options(&topic, TIMEOUT),
     };
     topics.create(&topic, PARTITIONS, row.topic).unwrap();
-    topics
-        .create(&dead_letter, 1, row.rejecting_dead_letters)
-        .unwrap();
+    let size_limit = row.topic.iter().filter(|it| it.0 == "max.message.bytes");
+    let config = Vec::from_iter(size_limit.chain(row.rejecting_dead_letters).copied());
+    topics.create(&dead_letter, 1, &config).unwrap();
 
     let mut sink_options = options.clone();
     sink_options["format"] = if row.has_retry_sink { "message" } else { "raw" }.into();
@@ -272,11 +272,11 @@ impl Scenario {
         until("every record is committed", is_committed).await;
     }
 
-    /// Checks that each failing record has one exact dead letter, and exact copies in its partition.
+    /// Checks that each failing record has one exact dead letter, and the expected copies.
     async fn check_copies(&self, originals: &[Record]) {
         let stored = self.owner.read(&self.topic).await;
         let dead_letters = self.owner.read(&self.dead_letter).await;
-        let copies = if self.row.retries_in_place { 0 } else { 2 };
+        let copies = if self.row.has_copies { 2 } else { 0 };
 
         for original in originals.iter().filter(|it| fails(&it.name)) {
             let found = stored.iter().filter(|it| *it == original).count();

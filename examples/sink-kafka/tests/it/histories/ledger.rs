@@ -10,15 +10,8 @@ pub(super) struct Original {
     pub(super) offset: i64,
 }
 
-/// The partition and the offset of a record's first copy or dead letter.
+/// The partition and the offset of a record's first dead letter.
 pub(super) type Places = BTreeMap<usize, (usize, i64)>;
-
-/// The ends of the partitions of the topic and of its dead-letter topic.
-#[derive(Clone)]
-pub(super) struct Ends {
-    pub(super) topic: Vec<i64>,
-    pub(super) dead: Vec<i64>,
-}
 
 /// A record's body is its index in `originals`.
 #[derive(Default)]
@@ -27,20 +20,18 @@ pub(super) struct Ledger {
     pub(super) calls: usize,
     pub(super) handled: BTreeSet<usize>,
     pub(super) dead: Places,
-    pub(super) copied: Places,
-    /// Whether the topic has rejected copies, whose records then wait in memory.
-    pub(super) has_retries_in_place: bool,
     /// The keys that each member is handling.
     running: BTreeSet<(usize, String)>,
-    /// Records that were unhandled when a later one of their key succeeded.
+    /// Records that had attempts left when a later one of their key succeeded.
     overtaken: BTreeSet<usize>,
-    /// Records that were committed unhandled, with the ends at that time. A copy or a dead letter
-    /// must lie before those.
-    committed: BTreeMap<usize, Ends>,
+    /// Records that were committed unhandled, with the ends of the dead-letter topic at that time.
+    /// Their dead letters must lie before those.
+    committed: BTreeMap<usize, Vec<i64>>,
     /// Records that were the first of their key in a failed call. No other may lose an attempt.
     tried: BTreeSet<usize>,
-    /// Records that have failed in a call of their own. No other may be dead-lettered.
-    failed_alone: BTreeSet<usize>,
+    /// Records that have failed their last attempt in a call of their own. No other may be
+    /// dead-lettered or overtaken.
+    spent: BTreeSet<usize>,
     pub(super) faults: Vec<String>,
 }
 
@@ -57,6 +48,12 @@ pub(super) fn keys_of(all: &[Received]) -> BTreeSet<String> {
 impl Ledger {
     pub(super) fn call_started(&mut self, member: usize, all: &[Received]) {
         self.calls += 1;
+        for received in all.iter().filter(|it| it.redelivery_count() > Some(1)) {
+            if !self.tried.contains(&number_of(received.body())) {
+                self.faults
+                    .push(format!("retried without a failure: {received:?}"));
+            }
+        }
         for key in keys_of(all) {
             if !self.running.insert((member, key)) {
                 self.faults.push(format!("a key runs twice: {all:?}"));
@@ -74,8 +71,10 @@ impl Ledger {
         let mut keys = BTreeSet::new();
         let firsts = all.iter().filter(|it| keys.insert(it.group()));
         self.tried.extend(firsts.map(|it| number_of(it.body())));
-        if let [one] = all {
-            self.failed_alone.insert(number_of(one.body()));
+        if let [one] = all
+            && one.is_last_attempt()
+        {
+            self.spent.insert(number_of(one.body()));
         }
     }
 
@@ -83,14 +82,17 @@ impl Ledger {
         let number = number_of(received.body());
         let key = received.group().unwrap();
         let earlier = self.unhandled(|other, it| other < number && it.key == key);
-        self.overtaken.extend(earlier);
+        self.overtaken
+            .extend(earlier.into_iter().filter(|it| !self.spent.contains(it)));
         self.handled.insert(number);
     }
 
     /// `ends` must have been read after `offset`.
-    pub(super) fn committed(&mut self, partition: i32, offset: i64, ends: &Ends) {
+    pub(super) fn committed(&mut self, partition: i32, offset: i64, ends: &[i64]) {
         for number in self.unhandled(|_, it| it.partition == partition && it.offset < offset) {
-            self.committed.entry(number).or_insert_with(|| ends.clone());
+            self.committed
+                .entry(number)
+                .or_insert_with(|| ends.to_vec());
         }
     }
 
@@ -107,23 +109,17 @@ impl Ledger {
     }
 
     fn fault(&self, number: usize) -> Option<&'static str> {
-        let (dead, copy) = (self.dead.get(&number), self.copied.get(&number));
-        let is_before = |place: Option<&(usize, i64)>, ends: &[i64]| {
-            place.is_some_and(|(partition, offset)| *offset < ends[*partition])
-        };
-        let is_stored = |ends: &Ends| is_before(dead, &ends.dead) || is_before(copy, &ends.topic);
-        let is_tried = self.tried.contains(&number);
-        let has_left = dead.is_some() || copy.is_some() || self.has_retries_in_place && is_tried;
+        let dead = self.dead.get(&number);
+        let is_stored =
+            |ends: &[i64]| dead.is_some_and(|(partition, offset)| *offset < ends[*partition]);
 
-        if dead.is_some() && !self.failed_alone.contains(&number) {
+        if dead.is_some() && !self.spent.contains(&number) {
             Some("dead-lettered")
-        } else if copy.is_some() && !is_tried {
-            Some("retried")
         } else if dead.is_none() && !self.handled.contains(&number) {
             Some("lost")
         } else if self.committed.get(&number).is_some_and(|it| !is_stored(it)) {
             Some("committed")
-        } else if self.overtaken.contains(&number) && !has_left {
+        } else if self.overtaken.contains(&number) {
             Some("overtaken")
         } else {
             None

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use self::ledger::{Ends, Ledger, Original, Places, keys_of, number_of};
+use self::ledger::{Ledger, Original, Places, keys_of, number_of};
 use self::topics::{PARTITIONS, Topics};
 use crate::consuming::put;
 use crate::positions::reject_commits;
@@ -57,7 +57,7 @@ enum Event {
     Restart,
     Join,
     RejectCommits,
-    RejectCopies,
+    RejectDeadLetters,
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Plan {
             Event::Restart,
             Event::Join,
             Event::RejectCommits,
-            Event::RejectCopies,
+            Event::RejectDeadLetters,
         ];
         Self {
             api: apis[seed as usize % apis.len()],
@@ -183,7 +183,7 @@ impl World {
         let options = json!({
             "max_attempts": self.plan.max_attempts,
             "dead_letter": "dead",
-            // A copy that timed out would leave no trace of its retry.
+            // A busy machine must add no failures of its own.
             "timeout_ms": 30_000,
             "properties": {
                 "session.timeout.ms": 3_000,
@@ -244,23 +244,19 @@ impl World {
     /// Notes the group's offsets, and returns whether it has consumed the topic.
     fn observe(&self, topics: &Topics) -> bool {
         let committed = topics.committed();
-        let ends = Ends {
-            topic: topics.ends(TOPIC),
-            dead: topics.ends("dead"),
-        };
+        let ends = topics.ends("dead");
         for (partition, offset) in (0..).zip(&committed) {
             self.ledger().committed(partition, *offset, &ends);
         }
-        committed == ends.topic
+        committed == topics.ends(TOPIC)
     }
+}
 
-    fn reject_copies(&self, cluster: &Cluster) {
-        self.ledger().has_retries_in_place = true;
-        let violation = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
-        cluster
-            .mock
-            .request_errors(RDKafkaApiKey::Produce, &[violation; 5]);
-    }
+fn reject_dead_letters(cluster: &Cluster) {
+    let violation = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+    cluster
+        .mock
+        .request_errors(RDKafkaApiKey::Produce, &[violation; 5]);
 }
 
 /// `records` must be in the order of their partitions' logs.
@@ -303,7 +299,7 @@ async fn run(seed: u64) {
             Event::Restart => stops[0] = world.join(&cluster, &mut members),
             Event::Join => stops.push(world.join(&cluster, &mut members)),
             Event::RejectCommits => reject_commits(&cluster, 5),
-            Event::RejectCopies => world.reject_copies(&cluster),
+            Event::RejectDeadLetters => reject_dead_letters(&cluster),
         }
         sleep(rng.u32(..200) * MILLI).await;
     }
@@ -319,9 +315,7 @@ async fn run(seed: u64) {
         );
     }
     let mut ledger = world.ledger();
-    let mut copies = topics.records(TOPIC);
-    copies.retain(|it| it.headers().is_some());
-    ledger.copied = first_places(&copies);
+    assert_eq!(topics.records(TOPIC).len(), RECORDS, "seed {seed}");
     ledger.dead = first_places(&topics.records("dead"));
     let faults = ledger.check();
     assert!(faults.is_empty(), "seed {seed}: {faults:#?}");
