@@ -316,3 +316,72 @@ impl Source for MemoryQueue {
         self.source().open(&plan).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::consume::{AttemptLimit, Consumer, Settlement, SourceExt as _, Stop};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_costs_a_message_only_the_attempt_that_was_handled() {
+        for queue in [MemoryQueue::new(), MemoryQueue::fifo()] {
+            for grace in [Duration::ZERO, Duration::from_secs(5)] {
+                let body = Outgoing::json(&grace.as_secs()).unwrap();
+                let _receipt = queue.send(body).await.unwrap();
+                let capped = queue.clone().max_attempts(5).dead_letter("dead");
+
+                let stop = Stop::new();
+                let stopping = stop.clone();
+                let handler = move |_: Received| {
+                    let stop = stopping.clone();
+                    async move {
+                        // By then, another receive is waiting at the broker.
+                        sleep(WAIT / 4).await;
+                        stop.by(Instant::now() + grace);
+                        // Let the consumer announce the shutdown to its subscription.
+                        sleep(WAIT / 4).await;
+                        Settlement::Retry
+                    }
+                };
+                let subscription = capped.open().await.unwrap();
+                let _report = Consumer::default().run(subscription, handler, stop).await;
+
+                let again = queue.receive(1, Duration::from_secs(5)).await.unwrap();
+                let delivery = again.into_iter().next().unwrap();
+                assert_eq!(delivery.received().redelivery_count(), Some(2), "{grace:?}");
+                delivery.settle(Settlement::Ack).await.unwrap();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_subscription_declares_the_limits_of_its_queue() {
+        let limits = async |source: &dyn Source| {
+            let subscription = source.open(&SubscriptionPlan::new()).await.unwrap();
+            let properties = subscription.properties();
+            let max_receive = properties.max_receive.unwrap().get();
+            (max_receive, properties.attempt_limit)
+        };
+
+        let queue = MemoryQueue::fifo();
+        assert_eq!(limits(&queue).await, (10, AttemptLimit::Unlimited));
+        let capped = queue.clone().max_attempts(3).dead_letter("dead");
+        assert_eq!(limits(&capped).await, (1, AttemptLimit::Max(3)));
+        // The queue keeps the limit of an earlier subscription.
+        assert_eq!(limits(&queue).await.1, AttemptLimit::Max(3));
+    }
+
+    #[tokio::test]
+    async fn a_group_is_the_key_of_its_messages() {
+        let queue = MemoryQueue::fifo();
+        let message = Outgoing::json(&7).unwrap().group("orders");
+        let _receipt = queue.send(message).await.unwrap();
+        let key = Bytes::from("orders");
+        assert_eq!(queue.messages()[0].key(), Some(&key));
+
+        let batch = queue.receive(1, WAIT).await.unwrap();
+        let delivery = batch.into_iter().next().unwrap();
+        assert_eq!(delivery.received().key(), Some(&key));
+    }
+}

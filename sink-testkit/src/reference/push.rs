@@ -12,8 +12,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{
-    Delivery, Lease, Received, SettleError, Settlement, Source, SourceError, Subscription,
-    SubscriptionPlan,
+    AttemptLimit, Delivery, Lease, Properties, Received, SettleError, Settlement, Source,
+    SourceError, Subscription, SubscriptionPlan,
 };
 use tokio::time::{Instant, sleep};
 
@@ -41,6 +41,7 @@ impl Source for PushSource {
             settings: self.settings.clone(),
             broker: Arc::clone(&self.broker),
             max_attempts: plan.max_attempts,
+            attempt_limit: self.broker.attempt_limit(&self.settings.queue),
             state: Mutex::default(),
         });
 
@@ -64,6 +65,7 @@ struct Client {
     settings: SourceSettings,
     broker: Arc<Broker>,
     max_attempts: Option<u32>,
+    attempt_limit: AttemptLimit,
     state: Mutex<State>,
 }
 
@@ -75,6 +77,7 @@ struct State {
     prefetched: VecDeque<(Tag, Handed)>,
     /// The error for the next receive.
     failure: Option<SourceError>,
+    is_shutting_down: bool,
     is_closed: bool,
 }
 
@@ -93,7 +96,11 @@ impl Client {
             state.channel = Channel::open(&self.broker, &settings.queue, &settings.group);
         }
 
-        let room = PREFETCH - state.prefetched.len();
+        // During a shutdown, a pushed message would lose an attempt without being handled.
+        let room = match state.is_shutting_down {
+            true => 0,
+            false => PREFETCH - state.prefetched.len(),
+        };
         let pushed = state.channel.as_mut().map(|channel| channel.push(room));
         match pushed.unwrap_or(Err(ChannelEnd::QueueDeleted)) {
             Ok(messages) => state.prefetched.extend(messages),
@@ -162,6 +169,17 @@ impl Subscription for PushSubscription {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    fn properties(&self) -> Properties {
+        // There is no `max_receive`, because concurrent receives would only read the same buffer.
+        let mut properties = Properties::default();
+        properties.attempt_limit = self.0.attempt_limit;
+        properties
+    }
+
+    fn begin_shutdown(&self) {
+        self.0.state().is_shutting_down = true;
     }
 
     fn name(&self) -> &str {

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use dispatch_api::batch::{Answer, BatchEntry, BatchSender, BatchSettings, Batcher, Flush};
 use dispatch_api::consume::{
     AttemptLimit, Delivery, GroupOrder, Lease, LeaseExtender, Polled, Poller, Properties, Received,
@@ -90,9 +89,18 @@ impl ReferenceSource {
             out_retry: plan.out_retry.clone(),
         });
         let polled = Arc::clone(&shared);
-        let poller = Poller::new(settings.timeout, move |max| Arc::clone(&polled).poll(max))
-            .with_group_locks(settings.is_ordered && settings.kind != QueueKind::Log);
-        Ok(ReferenceSubscription { shared, poller })
+        let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
+        let (timeout, wait) = (settings.timeout, settings.wait);
+        let poller = match settings.kind {
+            // A long-polling poller delays releases during a shutdown, which a log cannot do.
+            QueueKind::Log => Poller::new(timeout, move |max| poll(max, wait)),
+            _ => Poller::long_polling(timeout, wait, poll).with_group_locks(settings.is_ordered),
+        };
+        Ok(ReferenceSubscription {
+            shared,
+            poller,
+            attempt_limit: self.broker.attempt_limit(&settings.queue),
+        })
     }
 }
 
@@ -271,6 +279,7 @@ struct Shared {
 pub(super) struct ReferenceSubscription {
     shared: Arc<Shared>,
     pub(super) poller: Poller,
+    attempt_limit: AttemptLimit,
 }
 
 #[async_trait]
@@ -293,11 +302,14 @@ impl Subscription for ReferenceSubscription {
             false => GroupOrder::Unordered,
         };
         properties.release_is_attempt = !is_log;
-        properties.max_receive = shared.receives_singly().then_some(NonZeroUsize::MIN);
-        properties.attempt_limit = shared
-            .max_attempts
-            .map_or(AttemptLimit::Unlimited, AttemptLimit::Max);
+        properties.retries_as_copies = is_log;
+        properties.max_receive = NonZeroUsize::new(shared.max_receive());
+        properties.attempt_limit = self.attempt_limit;
         properties
+    }
+
+    fn limit_wait(&self, limit: Duration) {
+        self.poller.limit_wait(limit);
     }
 
     fn begin_shutdown(&self) {
@@ -324,21 +336,21 @@ impl Shared {
         all
     }
 
-    /// Returns whether to receive one message at a time. If several messages with the same key were
+    /// Returns the most messages of one receive. If several messages with the same key were
     /// received together, retries of the first would use up the attempts of the others.
-    fn receives_singly(&self) -> bool {
-        let is_capped = self.max_attempts.is_some();
-        is_capped && self.client.settings.is_ordered && self.client.settings.receives_singly
+    fn max_receive(&self) -> usize {
+        let settings = &self.client.settings;
+        match self.max_attempts.is_some() && settings.is_ordered && settings.receives_singly {
+            true => 1,
+            false => MAX_ENTRIES,
+        }
     }
 
-    async fn poll(self: Arc<Self>, max: usize) -> Result<Polled, SourceError> {
+    async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let client = &self.client;
         let mut request = client.request(Operation::Receive, client.settings.lease);
-        request.max = match self.receives_singly() {
-            true => 1,
-            false => max.min(MAX_ENTRIES),
-        };
-        request.wait = client.settings.wait;
+        request.max = max.min(self.max_receive());
+        request.wait = wait;
 
         let Reply::Messages(messages) = client.call(request).await? else {
             return Err(client.error(Refusal::new("UnexpectedReply")).into());
@@ -461,7 +473,7 @@ impl ReferenceDelivery {
         let count = self.received.redelivery_count().unwrap_or(1);
         let mut copy = Redelivery::new(NonZeroU32::MIN.saturating_add(count));
         copy.group = Some(client.settings.group.clone());
-        copy.key = self.received.group().map(|key| Bytes::from(key.to_owned()));
+        copy.key = self.received.key().cloned();
         copy.attributes = self.received.attributes().to_vec();
         let id = EnvelopeId::v7(0, &[0; 10]);
         let envelope = Envelope::new(id, "copies", 0, self.received.body().clone());

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dispatch_api::consume::AttemptLimit;
 use dispatch_api::message::Redelivery;
 use dispatch_api::plugin::HostServices;
 use sha2::{Digest as _, Sha256};
@@ -267,6 +268,14 @@ impl Broker {
         let state = self.state();
         let queue = state.queues.get(queue);
         queue.is_some_and(|queue| queue.groups.contains(group))
+    }
+
+    /// Returns the number of deliveries after which the queue dead-letters a message. An earlier
+    /// subscription may have set it.
+    pub(super) fn attempt_limit(&self, queue: &str) -> AttemptLimit {
+        let state = self.state();
+        let redrive = state.queues.get(queue).and_then(|it| it.redrive.as_ref());
+        redrive.map_or(AttemptLimit::Unlimited, |(cap, _)| AttemptLimit::Max(*cap))
     }
 
     /// Marks all current messages as consumed by the consumer group.

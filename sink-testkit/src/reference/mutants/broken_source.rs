@@ -157,6 +157,17 @@ impl Subscription for BrokenSubscription {
         self.inner.status()
     }
 
+    fn limit_wait(&self, limit: Duration) {
+        self.inner.limit_wait(limit);
+    }
+
+    fn begin_shutdown(&self) {
+        // `Seam::Closing` needs its receive in `close` to reach the broker.
+        if !matches!(self.seam, Seam::Closing(_)) {
+            self.inner.begin_shutdown();
+        }
+    }
+
     fn name(&self) -> &str {
         self.inner.name()
     }

@@ -61,7 +61,7 @@ pub(super) fn rebuilt(
     change(&mut id, &mut body, &mut lease);
     Received::new(id, body, lease)
         .with_attributes(received.attributes().to_vec())
-        .with_group(received.group().map(str::to_owned))
+        .with_key(received.key().cloned())
         .with_redelivery_count(received.redelivery_count())
         .with_last_attempt(received.is_last_attempt())
         .with_sent_at(received.sent_at())
