@@ -42,11 +42,16 @@ const SEED: u64 = 1;
 type Rule = (&'static str, bool);
 
 const BODIES: &str = "receive_matches_what_was_sent";
+const WAITS: &str = "receive_waits_for_a_first_message";
+const MANY_HELD: &str = "lease_expires_behind_held_deliveries";
 const OPEN_RECEIVE: &str = "ack_does_not_wait_for_a_receive";
 
 /// The source cases that must also detect their mutants with a [basic] fixture.
-const BASIC_CASES: [&str; 3] = [
+const BASIC_CASES: [&str; 6] = [
     BODIES,
+    WAITS,
+    "lease_lasts_while_a_delivery_is_kept",
+    MANY_HELD,
     OPEN_RECEIVE,
     "settlement_after_a_restart_affects_no_other_message",
 ];
@@ -193,13 +198,15 @@ fn basic_trials() -> impl Iterator<Item = Trial> {
 }
 
 /// Returns the tests in which a limitation of a broker or its fixture fails no correct source.
-fn limitation_trials() -> [Trial; 6] {
+fn limitation_trials() -> [Trial; 8] {
     [
         (BODIES, Limitation::RejectsBinary, None),
         (BODIES, Limitation::PanicsOnBinary, None),
         (BODIES, Limitation::ReplacesBinary, None),
         (BODIES, Limitation::CountsHeader, None),
         (OPEN_RECEIVE, Limitation::ShortWait, None),
+        (WAITS, Limitation::ShortWait, None),
+        (MANY_HELD, Limitation::FewUnsettled, None),
         (
             "lease_settings_are_bounded",
             Limitation::FixedLease,

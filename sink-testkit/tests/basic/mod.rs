@@ -1,6 +1,8 @@
 //! A fixture for the reference source that has only the methods which the guide teaches, and
 //! optionally a limitation that must not fail a correct source.
 
+mod bounded;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +13,12 @@ use sink_testkit::conformance::{
 };
 use sink_testkit::reference::ReferenceAdapter;
 
+use self::bounded::Bounded;
+
 /// The size limit of a broker with [`Limitation::CountsHeader`], and the size of its header.
 const MAX_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 8;
+const MAX_UNSETTLED: usize = 25;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Limitation {
@@ -26,6 +31,8 @@ pub(crate) enum Limitation {
     FixedLease,
     /// The source rejects a longer wait than that of the profile.
     ShortWait,
+    /// A subscription delivers nothing while about [`MAX_UNSETTLED`] of its deliveries exist.
+    FewUnsettled,
 }
 
 pub(crate) struct BasicAdapter(pub(crate) ReferenceAdapter, pub(crate) Option<Limitation>);
@@ -111,6 +118,10 @@ impl Fixture for BasicFixture {
             Some(Limitation::FixedLease) => options.lease = self.lease,
             Some(Limitation::ShortWait) if options.wait > self.wait => {
                 return Err("the wait is too long".to_owned());
+            }
+            Some(Limitation::FewUnsettled) => {
+                let inner = self.inner.source(destination, &options)?;
+                return Ok(Arc::new(Bounded::new(inner, MAX_UNSETTLED)));
             }
             _ => {}
         }

@@ -26,7 +26,8 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Copies]),
     case!(
         copy_that_fails_keeps_the_original,
-        "a retry whose copy cannot be published returns an error and keeps the original"
+        "a retry whose copy cannot be published returns an error and keeps the original; without \
+         a sink for copies, a retry is rejected or the message is redelivered"
     )
     .needs(&[Capability::Copies]),
     case!(
@@ -135,12 +136,15 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
         match broken.await {
             Ok(broken) => {
                 let delivery = broken.next_is(&ids[0]).await?;
-                let failed = context.settle_err(delivery, Settlement::Retry).await;
-                let word = failed.map_err(|failure| match has_sink {
-                    true => failure,
-                    false => context.advise(failure, Capability::OwnCopies, "needs no out_retry"),
-                })?;
-                check(has_sink || word == "refused", "retry", "a rejection", word)?;
+                if has_sink {
+                    context.settle_err(delivery, Settlement::Retry).await?;
+                } else if let Err(error) = context.settled(delivery, Settlement::Retry).await? {
+                    check_eq("a retry without out_retry", &"refused", &error.as_str())?;
+                } else {
+                    // The source retries in place.
+                    let again = broken.next_is(&ids[0]).await;
+                    drop(again.map_err(|it| it.within("a retry without out_retry"))?);
+                }
                 broken.close().await?;
             }
             // A source may also reject a plan without a sink when the subscription opens.

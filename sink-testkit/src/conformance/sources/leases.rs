@@ -4,12 +4,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dispatch_api::consume::{Lease, Settlement};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::profile::Clock;
-use crate::conformance::queue::{id_of, ids_of};
+use crate::conformance::queue::{Deliveries, Queue, id_of, ids_of};
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
 };
@@ -17,9 +17,14 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         lease_lasts_while_a_delivery_is_kept,
-        "a held delivery is not redelivered, however long its handler takes, and reports when its \
-         lease ends"
+        "a held delivery is not redelivered, however long its handler takes, reports when its \
+         lease ends, and counts as one attempt"
     ),
+    case!(
+        lease_expires_behind_held_deliveries,
+        "the message of a dropped delivery is redelivered while many earlier ones are held"
+    )
+    .needs(&[Capability::Extension, Capability::Lease]),
     case!(
         lease_extension_stops_with_its_delivery,
         "lease extensions stop when a delivery is settled or dropped, and the message of a dropped \
@@ -61,6 +66,9 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Lease]),
 ];
 
+/// More deliveries than a source is likely to examine in one search for expired leases.
+const MANY: u8 = 200;
+
 fn check_leased(step: &str, lease: &Lease) -> Checked {
     check(
         !lease.is_lost(),
@@ -86,12 +94,13 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     };
     let lease_time = options.lease;
     let (queue, ids) = context.queue_with(options, 10).await?;
-    let deliveries = queue.take_these(&ids).await?;
+    let mut deliveries = queue.take_these(&ids).await?;
 
-    let (other, time) = match is_extended {
-        true => (queue.another().await?, lease_time * 3),
-        false => (queue, lease_time / 3),
+    let (second, time) = match is_extended {
+        true => (Some(queue.another().await?), lease_time * 3),
+        false => (None, lease_time / 3),
     };
+    let other = second.as_ref().unwrap_or(&queue);
     let begun = Instant::now();
     while begun.elapsed() < time {
         other
@@ -118,8 +127,77 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
         }
     }
 
+    // A source that prefetches could otherwise take the retried message.
+    if let Some(second) = second {
+        second.close().await?;
+    }
+    let retried = deliveries.pop_if(|_| context.has(Capability::Count));
     context.ack_all(deliveries).await?;
-    other.expect_unsettled(0).await
+    if let Some(delivery) = retried {
+        let id = id_of(delivery.received().body());
+        context.settle_ok(delivery, Settlement::Retry).await?;
+        let again = queue.next_is(&id).await?;
+        let count = again.received().redelivery_count();
+        check_eq("the count after one held delivery", &Some(2), &count)?;
+        context.settle_ok(again, Settlement::Ack).await?;
+    }
+    queue.expect_unsettled(0).await
+}
+
+/// Receives and holds `count` deliveries, or as many as the source allows to be unsettled.
+async fn hold_up_to(queue: &Queue<'_>, count: usize) -> Checked<Deliveries> {
+    let mut held = queue.take(1).await?;
+    let mut last_arrival = Instant::now();
+    while held.len() < count && last_arrival.elapsed() < queue.context.latency() * 2 {
+        // A source may report its limit as an error.
+        let more = queue.try_receive(count - held.len()).await?;
+        match more.unwrap_or_default() {
+            more if more.is_empty() => sleep(Duration::from_millis(10)).await,
+            more => {
+                held.extend(more);
+                last_arrival = Instant::now();
+            }
+        }
+    }
+    Ok(held)
+}
+
+async fn lease_expires_behind_held_deliveries(context: &Context<'_>) -> Checked {
+    let (queue, _) = context
+        .queue_with(context.long_lease(), MANY.into())
+        .await?;
+    let mut held = hold_up_to(&queue, MANY.into()).await?;
+    let count = held.len();
+    let dropped = held.pop().map(|last| id_of(last.received().body()));
+    let held_ids = ids_of(&held);
+
+    // A source may examine only ten leases in each receive.
+    let scan = queue.options.wait * u32::from(MANY / 10);
+    let limit = queue.options.lease + scan + context.latency();
+    let begun = Instant::now();
+    let mut has_returned = false;
+    while !has_returned && begun.elapsed() < limit {
+        for delivery in queue.try_receive(10).await?.unwrap_or_default() {
+            let id = id_of(delivery.received().body());
+            has_returned |= dropped.as_ref() == Some(&id);
+            // A busy machine can let a lease expire. Any other message must make room.
+            match held_ids.contains(&id) {
+                true => held.push(delivery),
+                false => drop(context.settled(delivery, Settlement::Ack).await?),
+            }
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+
+    let step = format!("a dropped delivery behind {} held ones", held_ids.len());
+    let expected = format!("a redelivery within {limit:?}");
+    check(has_returned, &step, expected, "none").map_err(Failure::timing)?;
+    match count < MANY.into() {
+        true => Err(Failure::unproved(format!(
+            "{MANY} held deliveries (the source delivered only {count})"
+        ))),
+        false => Ok(()),
+    }
 }
 
 async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Checked {

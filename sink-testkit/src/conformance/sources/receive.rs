@@ -4,7 +4,8 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use dispatch_api::ErrorClass;
-use dispatch_api::consume::Settlement;
+use dispatch_api::consume::{Settlement, SourceError};
+use dispatch_api::plugin::ErrorChain;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::conformance::case::case;
@@ -19,7 +20,7 @@ pub(super) const CASES: &[Case] = &[
     case!(
         receive_waits_for_a_first_message,
         "a receive waits until a message arrives or the wait time elapses; an empty result is not \
-         an error"
+         an error, even if the wait is longer than the source's timeout"
     ),
     case!(
         receive_dropped_while_waiting_loses_nothing,
@@ -83,7 +84,7 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
         let received = received?;
         check_same("received messages", &put?, &ids_of(&received))?;
         if fastest < wait {
-            return Ok(());
+            return wait_may_exceed_the_timeout(context).await;
         }
         context.ack_all(received).await?;
     }
@@ -95,6 +96,50 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
         observed,
     )
     .timing())
+}
+
+/// Checks that the timeout of a receive starts after its wait. Default options often have the
+/// longer wait, whereas a profile has a short one.
+async fn wait_may_exceed_the_timeout(context: &Context<'_>) -> Checked {
+    let timeout = context.profile.timeout;
+    let mut options = context.options();
+    // Some brokers accept only whole seconds.
+    let wait = Duration::from_secs(timeout.as_secs() + 2);
+    if options.wait >= wait {
+        return Ok(());
+    }
+    options.wait = wait;
+
+    // The wait may exceed the maximum of the source or of its broker.
+    let rejected = || Failure::unproved("a wait above the timeout (the source rejects it)".into());
+    let is_rejection =
+        |error: &SourceError| matches!(error.class(), ErrorClass::Config | ErrorClass::Permanent);
+    let step = format!("an empty receive with a wait of {wait:?} and a timeout of {timeout:?}");
+    let failure = |error: SourceError| match is_rejection(&error) {
+        true => rejected(),
+        false => Failure::new(&step, "Ok", ErrorChain(&error).to_string()),
+    };
+
+    let destination = context.named_destination("idle").await?;
+    let source = context.try_source(&destination, &options);
+    let source = source.map_err(|_| rejected())?;
+    let plan = context.plan_for(&destination);
+    let queue = Queue {
+        subscription: context.opened(&*source, &plan).await?.map_err(failure)?,
+        context,
+        destination,
+        options,
+        plan,
+    };
+
+    // A receive may end early, for example after it has joined the consumer group.
+    let begun = Instant::now();
+    while begun.elapsed() <= timeout {
+        let received = queue.try_receive(1).await?.map_err(failure)?;
+        check_eq("deliveries", &0, &received.len())?;
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
 }
 
 async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> Checked {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dispatch_api::consume::Settlement;
 use dispatch_api::message::Message;
+use tokio::time::timeout;
 
 use super::changes::{DAY, ack_of, rebuilt, retain, set_error_code};
 use super::{Mutant, Seam};
@@ -77,7 +78,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "reports an unordered subscription as ordered",
         "receive_matches_what_was_sent",
-        "is_ordered: expected false; observed true",
+        "whether `properties` has an order: expected false; observed true",
         Seam::Settings(|settings| settings.is_ordered = true),
     )
     .in_mode(Mode::PlainSingle),
@@ -101,6 +102,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
             if matches!(reply, Ok(Reply::Messages(messages)) if messages.is_empty()) {
                 *reply = Err(Refusal::new("Empty"));
             }
+        }),
+    ),
+    Mutant::new(
+        "does not add the wait of a receive to its timeout",
+        "receive_waits_for_a_first_message",
+        "an empty receive with a wait of 7s and a timeout of 5s: expected Ok",
+        Seam::Carry(|link, request| {
+            Box::pin(async move {
+                let replied = timeout(Duration::from_secs(5), link.wire.call(request)).await;
+                replied.unwrap_or_else(|_| Err(Refusal::new("Timeout")))
+            })
         }),
     ),
     Mutant::new(

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dispatch_api::consume::{Lease, SettleError, Settlement};
@@ -14,6 +15,7 @@ use super::changes::{
 };
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
+use crate::doubles::MemoryQueue;
 use crate::reference::mode::Mode;
 use crate::reference::wire::{Handle, Refusal, Reply};
 
@@ -341,6 +343,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "retry: expected a wait for the copy",
         Seam::ConfirmEarly(|settlement| {
             (settlement == Settlement::Retry).then_some(Duration::ZERO)
+        }),
+    )
+    .in_mode(Mode::Log),
+    Mutant::new(
+        "discards a retried message if there is no out_retry",
+        "copy_that_fails_keeps_the_original",
+        "a retry without out_retry: received deliveries: expected 1; observed 0",
+        Seam::Open(|plan, _, _| {
+            plan.out_retry.get_or_insert(Arc::new(MemoryQueue::new()));
         }),
     )
     .in_mode(Mode::Log),

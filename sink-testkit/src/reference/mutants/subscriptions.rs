@@ -26,6 +26,35 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Received(|received, _| rebuilt(&received, |_, _, lease| *lease = Lease::unlimited())),
     ),
     Mutant::new(
+        "extends a lease with a request that counts as a delivery",
+        "lease_lasts_while_a_delivery_is_kept",
+        "the count after one held delivery: expected Some(2); observed Some(3)",
+        Seam::Carry(|link, request| {
+            Box::pin(async move {
+                if request.operation == Operation::Extend {
+                    for handle in &request.handles {
+                        link.own.is_new(handle.message.to_string());
+                    }
+                }
+                let mut replied = link.wire.call(request).await;
+                if let Ok(Reply::Messages(messages)) = &mut replied {
+                    for handed in messages {
+                        let was_extended = link.own.has_seen(&handed.handle.message.to_string());
+                        handed.count += u32::from(was_extended);
+                    }
+                }
+                replied
+            })
+        }),
+    ),
+    Mutant::new(
+        "looks for expired leases only among the oldest 100 messages",
+        "lease_expires_behind_held_deliveries",
+        "a dropped delivery behind 199 held ones: expected a redelivery",
+        Seam::Reply(|_, reply| retain(reply, |it| it.count == 1 || it.handle.message <= 100)),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
         "extends once more after an ack",
         "lease_extension_stops_with_its_delivery",
         "extensions after the end of a delivery: expected",
