@@ -118,7 +118,7 @@ impl<H: Handler> Workers<H> {
     ) -> bool {
         // A source and an observer are never called under the lock.
         let mut has_woken = false;
-        while let Some(settling) = state.next_settlement() {
+        while let Some(settling) = state.next_settlement(&self.stop) {
             drop(state);
             let done = self.settle(settling);
             has_woken |= done.is_none();

@@ -339,8 +339,6 @@ mod tests {
                         // By then, another receive is waiting at the broker.
                         sleep(WAIT / 4).await;
                         stop.by(Instant::now() + grace);
-                        // Let the consumer announce the shutdown to its subscription.
-                        sleep(WAIT / 4).await;
                         Settlement::Retry
                     }
                 };

@@ -40,6 +40,7 @@ use super::tally::Tally;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
 use crate::support::rate_limit::TokenBucket;
+use crate::support::stop::Stop;
 
 /// A delivery that waits only for a handler or for the rate limit.
 struct Ready {
@@ -228,8 +229,13 @@ impl Deliveries {
                 }
     }
 
-    pub(super) fn next_settlement(&mut self) -> Option<Settling> {
-        self.decided.pop_front()
+    /// Takes the next settlement to start. Once a stop is requested, a retry waits until the source
+    /// knows of that, because an open receive could otherwise get the message and use up an attempt.
+    pub(super) fn next_settlement(&mut self, stop: &Stop) -> Option<Settling> {
+        let is_stopping = self.is_stopping();
+        self.decided.pop_front_if(|next| {
+            is_stopping || !next.settlement.brings_it_back() || stop.deadline().is_none()
+        })
     }
 
     fn settle(&mut self, mut settling: Settling) {
