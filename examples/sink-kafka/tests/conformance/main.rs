@@ -69,5 +69,5 @@ fn main() -> ExitCode {
     // Otherwise OpenSSL frees its state at the exit, while librdkafka's threads use it.
     openssl_sys::init();
 
-    conformance::main_with(Mocked, sized(194, 232), cases_in_place())
+    conformance::main_with(Mocked, sized(198, 230), cases_in_place())
 }
