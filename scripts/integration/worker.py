@@ -36,15 +36,13 @@ def run(folder: Path, command: list[str], config: Config, text: str = "") -> Non
     )
 
 
-def check_invalid_plan(folder: Path, source: Config) -> None:
-    """`--check` rejects a dead-letter destination that the broker could never have."""
-    invalid = source | {"max_attempts": 3, "dead_letter": "two words"}
-    (folder / "worker.toml").write_text(tomli_w.dumps({"sources": {"a": invalid}}))
+def check_rejects(folder: Path, source: Config, problem: str) -> None:
+    (folder / "worker.toml").write_text(tomli_w.dumps({"sources": {"a": source}}))
     result = subprocess.run(
         ["worker", "--check"], cwd=folder, capture_output=True, text=True, check=False
     )
-    is_rejected = result.returncode == 1 and "sources.a: dead_letter " in result.stderr
-    require(is_rejected, f"the check did not reject dead_letter: {result}")
+    is_rejected = result.returncode == 1 and problem in result.stderr
+    require(is_rejected, f"the check did not report `{problem}`: {result}")
 
 
 async def main() -> None:
@@ -80,7 +78,11 @@ async def main() -> None:
                 "kind": "command",
                 "command": ["sh", "-c", FAIL_ONCE, name],
             }
-            check_invalid_plan(bed.directory, source)
+            invalid = source | {"max_attempts": 3, "dead_letter": "two words"}
+            check_rejects(bed.directory, invalid, "sources.a: dead_letter ")
+            if source["kind"] == "kafka":
+                check_rejects(bed.directory, source, "retry_without_limit = true")
+                source["retry_without_limit"] = True
         run(bed.directory, ["worker", "--until-empty"], {"sources": sources})
 
         for name in sources:
@@ -89,6 +91,8 @@ async def main() -> None:
                 encoded = (json.loads(line)["body_base64"] for line in handled)
                 handled = [base64.b64decode(body).decode() for body in encoded]
             require(sorted(handled) == sorted(BODIES), f"{name} delivered {handled}")
+            if name.startswith("kafka"):
+                require(handled == BODIES, f"{name} reordered a key: {handled}")
 
 
 asyncio.run(main())

@@ -209,6 +209,27 @@ mod tests {
     }
 
     #[test]
+    fn a_command_gets_the_exact_key_and_recognizes_a_tombstone() {
+        // The key and whether it is a tombstone; then `GROUP`, `KEY_HEX` and `TOMBSTONE`.
+        let rows: [(Option<&[u8]>, _, _); 5] = [
+            (None, false, [None, None, None]),
+            (Some(b""), false, [Some(""), Some(""), None]),
+            (Some(b"k"), true, [Some("k"), Some("6b"), Some("true")]),
+            (Some(b"\xff\x9c"), false, [None, Some("ff9c"), None]),
+            (Some(b"a\0"), false, [None, Some("6100"), None]),
+        ];
+        for (key, is_tombstone, expected) in rows {
+            let received = Received::new("m", "", Lease::unlimited())
+                .with_key(key.map(Into::into))
+                .with_tombstone(is_tombstone);
+            let all = Environment::new(&received, &Metadata::default(), 0).variables;
+            let found = ["DISPATCH_GROUP", "DISPATCH_KEY_HEX", "DISPATCH_TOMBSTONE"]
+                .map(|name| Some(all.iter().find(|it| it.0 == name)?.1.as_str()));
+            assert_eq!(found, expected, "{key:?}");
+        }
+    }
+
+    #[test]
     fn attributes_stay_within_the_limits_of_the_kernel() {
         let long = "x".repeat(128 << 10);
         let found = variables(&[("a", long.as_bytes()), (&long, b"1"), ("b", b"1")]);

@@ -114,3 +114,25 @@ impl QueueHealth {
             .await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_partition_is_named_until_it_continues() {
+        let health = Health::default();
+        let queue = health.add("hooks/workers");
+
+        queue.set(ConsumerHealth::PartitionBlocked.into());
+        let (status, body) = health.response();
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(
+            body.contains(r#""hooks/workers":"partition_blocked""#),
+            "{body}"
+        );
+
+        queue.set(ConsumerHealth::Ok.into());
+        assert_eq!(health.response().0, StatusCode::OK);
+    }
+}

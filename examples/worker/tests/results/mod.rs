@@ -4,6 +4,7 @@ use dispatch_api::claim::{ClaimId, ClaimRef};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 
 use crate::support::{Observed, Place, envelope};
+use crate::wait::until;
 
 const ONE_ATTEMPT: &str = "source.max_attempts = 1\nsource.dead_letter = 'dead'";
 
@@ -62,7 +63,8 @@ async fn deliberate_retries_and_unreadable_messages_do_not_open_the_breaker() {
         ),
     ] {
         let place = with_hooks(0).await;
-        for _ in 0..10 {
+        // Fewer exempted messages would leave the worker healthy.
+        for _ in 0..20 {
             match cause {
                 Cause::DeliberateRetry => place.send(&envelope("a hook")).await,
                 Cause::Undecodable => place.send_raw("{}").await,
@@ -76,7 +78,7 @@ async fn deliberate_retries_and_unreadable_messages_do_not_open_the_breaker() {
 
         let worker = Observed::start(&place).await;
         worker.serves("/health", "nothing_acknowledged").await;
-        let all_dead = "ankusa_worker_dead_letters_total{queue=\"hooks\"} 10";
+        let all_dead = "ankusa_worker_dead_letters_total{queue=\"hooks\"} 20";
         worker.serves("/metrics", all_dead).await;
 
         let ran = worker.stop().await;
@@ -124,4 +126,28 @@ async fn a_silent_drop_is_logged_with_the_id_of_the_hook() {
     place.configure("exit 100", "");
     let ran = place.run(&["--until-empty"]).await;
     ran.says(&["dropped and deleted", &envelope("").id().to_string()]);
+}
+
+#[tokio::test]
+async fn the_default_retry_delay_suits_the_attempts_and_replaces_no_setting() {
+    // The delay is spread by up to a fifth, and rounded up to seconds.
+    for (attempts, setting, arguments, expected) in [
+        (2, "", &[][..], 48..=72),
+        (3, "", &[], 24..=36),
+        (7, "", &[], 1..=2),
+        (3, "handler.retry_pause_ms = 1000", &[], 1..=2),
+        (3, "", &["--until-empty"], 1..=2),
+    ] {
+        let place = with_hooks(1).await;
+        let more =
+            format!("source.max_attempts = {attempts}\nsource.dead_letter = 'dead'\n{setting}");
+        place.configure("[ $DISPATCH_REDELIVERY_COUNT != 1 ]", &more);
+        let worker = Observed::start_with(&place, arguments).await;
+        let retries = || place.server.requests_of(Operation::ChangeMessageVisibility);
+        until("the retry", async || !retries().is_empty()).await;
+        worker.stop().await;
+
+        let delay = retries()[0].json()["VisibilityTimeout"].as_u64().unwrap();
+        assert!(expected.contains(&delay), "{more} {arguments:?}: {delay}");
+    }
 }
