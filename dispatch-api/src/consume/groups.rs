@@ -109,8 +109,8 @@ impl Groups {
     ///
     /// A waiting delivery is not released if it already belongs to the redelivered sequence. If the
     /// broker locks groups, that sequence consists of the deliveries from a later receive than the
-    /// current delivery's. If it rewinds, the sequence begins at the waiting delivery that has the
-    /// id of `first`.
+    /// current delivery's. If it rewinds, the sequence counts only if the first waiting delivery has
+    /// the id of `first`.
     pub(super) fn restart(
         &mut self,
         group: &Bytes,
@@ -128,6 +128,8 @@ impl Groups {
             true => waiting.receive > *receive,
             false => self.is_rewound && waiting.delivery.received().id() == first.id(),
         });
+        // A log might deliver later messages before the releases in front of that sequence take effect.
+        let redelivery_start = redelivery_start.filter(|start| self.are_locked || *start == 0);
         let behind = waiting.drain(..redelivery_start.unwrap_or(waiting.len()));
         let behind: Vec<_> = behind.map(|waiting| waiting.delivery).collect();
 

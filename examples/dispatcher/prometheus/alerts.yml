@@ -128,7 +128,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: The worker at {{ $labels.instance }} makes no progress on {{ $labels.queue }}. See its /health and its log.
+          summary: The worker at {{ $labels.instance }} makes no progress on {{ $labels.queue }}, or on a part of it. See its /health and its log.
 
       - alert: WorkerDeadLetters
         expr: sum by (job, queue) (increase(ankusa_worker_dead_letters_total[10m])) > 0

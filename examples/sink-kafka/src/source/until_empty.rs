@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::delivery::REDELIVERY_DELAY;
+use super::receive::FULL;
 
 const WITHHELD: &str = "MessagesWithheld";
 
@@ -107,7 +108,8 @@ impl Shared {
 
     /// Fails if records remain that waiting will not bring.
     fn check_withheld(&self) -> Result<(), SourceError> {
-        if let Some(reason) = self.stall() {
+        let is_paused = self.context.offsets().buffer.has_full_partition();
+        if let Some(reason) = self.stall().or(is_paused.then_some(FULL)) {
             return Err(SourceError::transient(WITHHELD, reason));
         }
 
