@@ -55,14 +55,15 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///
 /// # Behavior
 ///
-/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. Receives and
-///   settlements run beside them.
+/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. Without
+///   prefetching, a handler is also reserved during its receive and, on a FIFO queue, its deletion.
 /// - Under a backlog, the consumer prefetches as many messages as its handlers finish in two round
 ///   trips to the broker, and at most nine per handler. It prefetches none for handlers that take
 ///   over a second, or, except on Kafka, if a message may have
 ///   [fewer than three attempts](super::Properties::attempt_limit).
 ///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
-///   other consumers. That release, or a crash, costs a prefetched message one attempt.
+///   other consumers. That release, or a crash, costs a prefetched message one attempt. So does a
+///   shutdown whose deadline passes while every handler is busy.
 /// - An empty queue has one open receive. If the subscription has a
 ///   [limit per receive](super::Properties::max_receive), each prompt response with messages allows
 ///   one more, up to 64, and each poll that had to wait one fewer.

@@ -148,6 +148,7 @@ impl<H: Handler> Driver<H> {
                 () = workers.changed.notified() => {}
                 Some(opened) = self.opening.next() => match opened {
                     Ok(subscription) => {
+                        self.count_failed_acks();
                         self.subscription = subscription;
                         self.opened();
                     }
@@ -163,10 +164,14 @@ impl<H: Handler> Driver<H> {
         self.outage.set_consuming(false);
         self.report_health();
 
+        self.count_failed_acks();
+        self.deliveries().tally.report
+    }
+
+    /// Corrects the report once the subscription is closed.
+    fn count_failed_acks(&self) {
         let failed_acks = self.subscription.status().failed_acks;
-        let mut deliveries = self.deliveries();
-        deliveries.tally.acks_failed(failed_acks);
-        deliveries.tally.report
+        self.deliveries().tally.acks_failed(failed_acks);
     }
 
     fn deliveries(&self) -> MutexGuard<'_, Deliveries> {

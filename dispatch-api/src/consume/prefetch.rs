@@ -23,6 +23,8 @@ const SMOOTHING: u32 = 8;
 pub(super) struct Prefetch {
     handlers: usize,
     max: usize,
+    /// `Unlimited` if a release uses no attempt.
+    attempt_limit: AttemptLimit,
     handler_time: Option<Duration>,
     round_trip: Option<Duration>,
     /// The size of the largest recent message.
@@ -46,6 +48,10 @@ impl Prefetch {
         Self {
             handlers,
             max: handlers.saturating_mul(MAX_PER_HANDLER * usize::from(is_safe && is_needed)),
+            attempt_limit: match broker.release_is_attempt {
+                true => broker.attempt_limit,
+                false => AttemptLimit::Unlimited,
+            },
             handler_time: None,
             round_trip: None,
             message_bytes: 0,
@@ -87,8 +93,10 @@ impl Prefetch {
 
     pub(super) fn received(&mut self, message: &Received) {
         self.message_bytes = self.message_bytes.max(message.body().len());
-        // A stop would dead-letter a last attempt that is still waiting for a handler.
-        if message.is_last_attempt() {
+        // A stop would dead-letter a last attempt that is still waiting for a handler, so the
+        // prefetching ends one attempt earlier.
+        let next_attempt = message.redelivery_count().unwrap_or(1).saturating_add(1);
+        if self.attempt_limit.is_reached_by(next_attempt) {
             self.restart();
         }
     }

@@ -17,8 +17,7 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerSettings {
-    /// The maximum number of handlers that run at once. Receives and settlements do not count.
-    /// Default 8.
+    /// The maximum number of handlers that run at once. Default 8.
     pub concurrency: NonZeroUsize,
     /// How long a handler may run. It is then cancelled, and its delivery is retried later. Default
     /// 5 minutes; `Duration::MAX` means no limit.

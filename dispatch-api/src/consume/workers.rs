@@ -195,8 +195,16 @@ impl<H: Handler> Workers<H> {
         let began = Instant::now();
         let mut now = began;
         loop {
-            let started = self.start_next(now)?;
-            let (settlement, has_waited) = {
+            let (started, has_woken) = self.start_next(now)?;
+            if has_woken && !self.is_single_threaded {
+                requeue().await;
+                now = Instant::now();
+            }
+
+            let is_cancelled = has_woken && (self.deliveries().is_none() || !self.may_start(now));
+            let (settlement, has_waited) = if is_cancelled {
+                (None, false)
+            } else {
                 let mut handling = pin!(self.handle(&started.received));
                 match poll_immediate(&mut handling).await {
                     Some(settlement) => (settlement, false),
@@ -235,15 +243,14 @@ impl<H: Handler> Workers<H> {
         continues.then_some(has_woken)
     }
 
-    /// Takes the next ready delivery, or ends the worker.
-    fn start_next(self: &Arc<Self>, now: Instant) -> Option<Started> {
+    /// Takes the next ready delivery, and tells whether that has woken a task. Returns `None` if the
+    /// worker has ended.
+    fn start_next(self: &Arc<Self>, now: Instant) -> Option<(Started, bool)> {
         let (deliveries, may_start) = (self.deliveries()?, self.may_start(now));
         let mut state = lock(&deliveries);
         let started = state.start_next(may_start, now);
-        if started.is_none() {
-            self.carry_out(&deliveries, state, now);
-        }
-        started
+        let has_woken = self.carry_out(&deliveries, state, now);
+        Some((started?, has_woken))
     }
 
     /// Returns the handler's result, or `None` if it was cancelled at the shutdown deadline.

@@ -11,6 +11,9 @@ use crate::consume::settling::{Disposition, Group, Settling};
 use crate::contract::source::delivery::{Delivery, Received, Settlement};
 use crate::contract::source::properties::GroupOrder;
 
+/// A delivery that has waited for this long is not handled after its lease is lost.
+const MIN_WAIT_TO_SKIP: Duration = Duration::from_secs(1);
+
 /// A delivery whose handler is running.
 pub(in crate::consume) struct Started {
     pub(super) delivery: Box<dyn Delivery>,
@@ -79,6 +82,7 @@ impl Deliveries {
         may_start: bool,
         now: Instant,
     ) -> Option<Started> {
+        self.skip_lost(now);
         let has_token = |_: &mut Ready| self.rate.as_mut().is_none_or(|it| it.take(now).is_ok());
         let next = may_start.then(|| self.ready.pop_front_if(has_token));
         let Some(Ready {
@@ -108,6 +112,29 @@ impl Deliveries {
             group,
             ticket,
         })
+    }
+
+    /// Releases the first ready deliveries if another consumer has their messages by now. Their
+    /// handlers could otherwise run after those of later messages.
+    fn skip_lost(&mut self, now: Instant) {
+        let release_is_attempt = self.broker.release_is_attempt;
+        let is_skipped = |ready: &mut Ready| {
+            let received = ready.delivery.received();
+            // On a slow link, every lease may be lost on arrival.
+            let may_release = !release_is_attempt
+                || now >= ready.since + MIN_WAIT_TO_SKIP && !received.is_last_attempt();
+            may_release && received.lease().is_lost()
+        };
+
+        while let Some(Ready {
+            group, delivery, ..
+        }) = self.ready.pop_front_if(is_skipped)
+        {
+            self.give_back(None, [delivery]);
+            if let Some(name) = group {
+                self.continue_group(name, now);
+            }
+        }
     }
 
     fn offer_followers(&mut self, name: &Bytes, now: Instant) {

@@ -3,19 +3,25 @@
 //! A round trip to the simulated queue takes 5 ms on average.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::{Consumer, ConsumerReport, Handler, Received, Settlement, Stop};
+use dispatch_api::routes::RateLimit;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::redrive_queue::{Kind, RedriveQueue};
-use super::support::{Log, SECOND, settings};
+use super::support::{self, Log, SECOND, Scripted, Step, settings};
 
 const MILLI: Duration = Duration::from_millis(1);
 const HANDLERS: usize = 4;
-const KINDS: [Kind; 2] = [Kind::OldestFirst, Kind::Fifo { groups: 100 }];
+const KINDS: [Kind; 3] = [
+    Kind::OldestFirst,
+    Kind::OneReceive,
+    Kind::Fifo { groups: 100 },
+];
 
 fn backlog(kind: Kind, attempts: u32, messages: usize, seed: u64) -> RedriveQueue {
     RedriveQueue::new(kind, attempts, &vec![Duration::ZERO; messages], seed)
@@ -139,4 +145,57 @@ async fn no_good_fifo_message_is_dead_lettered_behind_a_poison_message() {
 
     queue.emptied().await;
     assert_eq!(queue.state().dead, [500]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_handler_does_not_keep_the_others_from_receiving() {
+    let arrivals = Vec::from_iter((0..20).map(|number| 100 * MILLI * number));
+    let queue = RedriveQueue::new(Kind::OneReceive, 5, &arrivals, 1);
+    let _running = start(&queue, |received: Received| async move {
+        sleep(if number(&received) == 1 {
+            240 * SECOND
+        } else {
+            MILLI
+        })
+        .await;
+        Settlement::Ack
+    });
+
+    sleep(5 * SECOND).await;
+    assert_eq!(queue.state().acked_at.len(), 19);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_handlers_reach_a_rate_limit_whose_burst_is_below_the_concurrency() {
+    for kind in KINDS {
+        let (queue, log) = (Arc::new(backlog(kind, 5, 100, 1)), Log::default());
+        let mut settings = settings(10);
+        settings.rate_limit = RateLimit::new(1.0, NonZeroU32::MIN);
+        let consumer = Consumer::new(settings);
+
+        let running = consumer.run(queue, log.acks_after(8 * SECOND), Stop::new());
+        timeout(30 * SECOND, running).await.unwrap_err();
+        assert!((29..=31).contains(&log.get().begun.len()), "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_delivery_is_not_handled_once_its_lease_is_lost() {
+    // This step returns more messages than were requested, as if they were prefetched.
+    let steps = || {
+        [Step::ReturnsAfter(
+            MILLI,
+            vec![("a", Some("a")), ("b", Some("b")), ("c", None)],
+        )]
+    };
+    for subscription in [Scripted::log(steps()), Scripted::ordered(steps())] {
+        let log = Log::default();
+        let _running = support::start(&subscription, settings(1), log.acks_after(3 * SECOND));
+        sleep(SECOND).await;
+        subscription.lose_leases();
+
+        sleep(20 * SECOND).await;
+        assert_eq!(log.get().begun, ["a"]);
+        assert_eq!(subscription.settled(Settlement::Retry), ["b", "c"]);
+    }
 }

@@ -20,6 +20,8 @@ pub(super) enum Kind {
     /// Unordered. A retried message keeps its position, so that it is redelivered first, as on
     /// NATS.
     OldestFirst,
+    /// Like `OldestFirst`, but with one receive of any size at a time.
+    OneReceive,
     /// Unordered. A retried message goes to the end of the queue.
     RetriesLast,
     /// Ordered, oldest first, and received singly, as SQS FIFO is.
@@ -36,7 +38,7 @@ impl Kind {
             Self::Fifo { groups } | Self::FifoBatches { groups } | Self::Log { groups } => {
                 Some(number % groups)
             }
-            Self::OldestFirst | Self::RetriesLast => None,
+            Self::OldestFirst | Self::OneReceive | Self::RetriesLast => None,
         }
     }
 
@@ -194,6 +196,7 @@ impl Subscription for RedriveQueue {
     fn properties(&self) -> Properties {
         let (order, max_receive) = match self.kind {
             Kind::OldestFirst | Kind::RetriesLast => (GroupOrder::Unordered, 10),
+            Kind::OneReceive => (GroupOrder::Unordered, 0),
             Kind::Fifo { .. } => (GroupOrder::Locked, 1),
             Kind::FifoBatches { .. } => (GroupOrder::LockedInBatches, 10),
             Kind::Log { .. } => (GroupOrder::Log, 0),

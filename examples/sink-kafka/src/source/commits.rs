@@ -40,7 +40,8 @@ impl Shared {
     ) -> impl Future<Output = Result<(), SettleError>> + use<> {
         let mut offsets = self.context.offsets();
         let lease = offsets.take_lease(record_id);
-        let has_advanced = self.mark_done(offsets, record_id);
+        let has_advanced = offsets.done(record_id);
+        self.refill(offsets, record_id);
 
         let committed = has_advanced.map(|it| it.then(|| self.join_commit(record_id)));
         async move {
@@ -63,25 +64,26 @@ impl Shared {
 
     /// Marks a record as done, and schedules a commit without waiting for it.
     pub(super) fn commit_later(self: &Arc<Self>, record_id: RecordId) -> Result<(), SettleError> {
-        let has_advanced = self.mark_done(self.context.offsets(), record_id);
-        if has_advanced.ok_or(SettleError::Lost(None))?
-            && !self.is_commit_scheduled.swap(true, Ordering::SeqCst)
-        {
+        let mut offsets = self.context.offsets();
+        let has_advanced = offsets.done(record_id).ok_or(SettleError::Lost(None))?;
+        if has_advanced {
+            offsets.defer(record_id);
+        }
+        self.refill(offsets, record_id);
+
+        if has_advanced && !self.is_commit_scheduled.swap(true, Ordering::SeqCst) {
             self.runtime.spawn(Arc::clone(self).run_scheduled_commit());
         }
         Ok(())
     }
 
-    /// Returns whether the committable offset has advanced, or `None` if the record is not held.
-    fn mark_done(&self, mut offsets: MutexGuard<'_, Offsets>, record_id: RecordId) -> Option<bool> {
-        let has_advanced = offsets.done(record_id);
+    /// Wakes a waiting receive if the end of this record has made enough room.
+    fn refill(&self, offsets: MutexGuard<'_, Offsets>, record_id: RecordId) {
         let needs_refill = offsets.buffer.needs_refill(record_id.partition);
         drop(offsets);
-
         if needs_refill {
             self.context.wakeup.notify_one();
         }
-        has_advanced
     }
 
     /// No settlement returns the result of this commit, so a failure is reported here.

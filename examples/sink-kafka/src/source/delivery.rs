@@ -112,12 +112,6 @@ impl KafkaDelivery {
     async fn commit(&self, is_copied: bool) -> Result<(), SettleError> {
         self.is_back.store(true, Ordering::Relaxed);
         let committed = self.shared.commit(self.record_id).await;
-        if committed.is_err() {
-            self.shared
-                .context
-                .offsets()
-                .failure_reported(self.record_id);
-        }
         committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
 
