@@ -21,6 +21,9 @@ from .plan import Plan
 # queue, and a tenant's own sink, which is managed through the API.
 QUEUES, BILLING, ORDERED, OWN = "queues", "billing", "ordered", "own"
 STRICT_ORDER: Config = {"ordered": True, "ordering_key": {"json": "customer"}}
+# The shared endpoint's slots on each node. They are fixed, so that the requests of a
+# slow or throttled tenant can be counted against them. The other sinks adapt.
+SLOTS = 8
 # All secrets share it, so that one search finds any of them in a log.
 SECRET_PREFIX = "5ec2e75ec2e75ec2"
 
@@ -123,7 +126,8 @@ class Cluster:
             },
             "sinks": {
                 QUEUES: sink(SinkKind.SQS, Address("{tenant_id}", QUEUES)),
-                BILLING: sink(SinkKind.HTTP, Address(SHARED, BILLING)),
+                BILLING: sink(SinkKind.HTTP, Address(SHARED, BILLING))
+                | {"concurrency": SLOTS},
                 ORDERED: sink(SinkKind.SQS_FIFO, Address(SHARED, ORDERED))
                 | STRICT_ORDER,
             },

@@ -12,7 +12,7 @@ from ..harness.checks import poll, wait_until
 from ..harness.destination import Fault, Reply
 from ..harness.journal import Journal, Rule
 from ..harness.ledger import LOSS_TIMEOUT, NEVER, Address, Fate, Hook, Message
-from .cluster import BILLING, ORDERED, OWN, QUEUES
+from .cluster import BILLING, ORDERED, OWN, QUEUES, SLOTS
 from .operations import set_sink
 from .provider import (
     IMPATIENT_TENANT,
@@ -27,8 +27,8 @@ BACKLOG = 30
 # Seconds added to the promised recovery time for a busy machine, and again for each
 # crash, whose deliveries wait for a lease to expire.
 ALLOWANCE = 30
-# Per node: the default `concurrency`, and the probes that an open breaker admits.
-SLOTS, PROBES = 8, 2
+# The probes that an open breaker admits on each node.
+PROBES = 2
 
 
 async def tenant_fails(rig: Rig) -> None:

@@ -23,7 +23,8 @@ from ..harness.ledger import (
 )
 from .cluster import BILLING, OWN, QUEUES, new_secret
 from .databases import Rows
-from .faults import SLOTS, judge_delays, judge_slots, require_retries
+from .cluster import SLOTS
+from .faults import judge_delays, judge_slots, require_retries
 from .ingest import RECONNECT_TIME, Ingest
 from .logs import check_log
 from .plan import Plan
