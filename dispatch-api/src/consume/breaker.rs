@@ -17,7 +17,7 @@
 //! sooner than successes. In the order of completion, a few bad messages would therefore form a
 //! row, and a slow success from before an outage would seem to end that outage.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ use crate::contract::source::properties::{GroupOrder, Properties};
 const FAILURES_TO_OPEN: usize = 5;
 /// Receiving stops while this many deliveries are held.
 const MAX_HELD: usize = 100;
+/// The number of released messages that the breaker recognizes.
+const MAX_RELEASED: usize = 1_000;
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest interval between probes. It is below a minute, so that a probe has time to finish
 /// within a minute of the end of an outage.
@@ -246,12 +248,14 @@ impl Breaker {
         ticket
     }
 
-    /// Records that a held delivery is being settled. If a success has closed the breaker, the
-    /// message's next attempt counts like a first delivery, because the outage may not be over.
+    /// Records that a held or prefetched delivery is being released. If the breaker is closed, the
+    /// message's next attempt counts like a first delivery, because an outage may be under way.
     pub(super) fn released(&mut self, received: &Received, is_retried_as_copy: bool) {
         if let State::Closed(first) = &mut self.state {
             let message = Identity::of(received, is_retried_as_copy);
-            first.released.push(message);
+            // Other consumers may take the messages.
+            first.released.truncate(MAX_RELEASED - 1);
+            first.released.push_front(message);
         }
     }
 
@@ -297,8 +301,9 @@ struct FirstDeliveries {
     failed: BTreeMap<Ticket, Identity>,
     /// The latest successful delivery, which may be a redelivery.
     latest_success: Ticket,
-    /// The messages that were held when the breaker closed, and have not been redelivered yet.
-    released: Vec<Identity>,
+    /// The messages that were held when the breaker closed, or were released unhandled, and have not
+    /// been redelivered yet.
+    released: VecDeque<Identity>,
 }
 
 impl FirstDeliveries {
@@ -324,7 +329,7 @@ impl FirstDeliveries {
             .released
             .iter()
             .position(|it| message.is_attempt_of(it));
-        index.map(|it| self.released.swap_remove(it)).is_some() && !message.is_last
+        index.map(|it| self.released.remove(it)).is_some() && !message.is_last
     }
 
     fn has_failed(&self, message: &Identity) -> bool {

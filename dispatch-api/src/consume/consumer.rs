@@ -62,7 +62,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   over a second, or, except on Kafka, if a message may have
 ///   [fewer than three attempts](super::Properties::attempt_limit).
 ///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
-///   other consumers. That release, or a crash, costs a prefetched message one attempt. So does a
+///   other consumers, and prefetching pauses for five minutes. That release, or a crash, costs a prefetched message one attempt. So does a
 ///   shutdown whose deadline passes while every handler is busy.
 /// - An empty queue has one open receive. If the subscription has a
 ///   [limit per receive](super::Properties::max_receive), each prompt response with messages allows
@@ -95,7 +95,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// # Circuit breaker
 ///
 /// An outage that outlasts the [retry delays](Self::retry_pause) uses up the attempts of every
-/// queued message. [`ConsumerSettings::with_breaker`] adds a breaker for such outages.
+/// queued message. [`with_breaker`](Self::with_breaker) adds a breaker for such outages.
 ///
 /// - It opens when the first deliveries of five messages in a row fail, and no later delivery has
 ///   succeeded. Every retry, panic and timeout is a failure. Drops and
@@ -182,6 +182,13 @@ impl Consumer {
     pub fn retry_pause(mut self, pause: Duration) -> Self {
         self.shared.settings.retry_pause = pause;
         self.shared.settings.extends_retry_pause = false;
+        self
+    }
+
+    /// Turns the [circuit breaker](Self#circuit-breaker) on, as [`ConsumerSettings::with_breaker`] does.
+    #[must_use]
+    pub fn with_breaker(mut self) -> Self {
+        self.shared.settings = self.shared.settings.with_breaker();
         self
     }
 

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::intake::MAX_PROMPT;
 use crate::contract::source::delivery::Received;
 use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
@@ -16,6 +18,8 @@ const MAX_BYTES: usize = 8 << 20;
 const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
 /// A prefetched message can lose an attempt without being handled, and must then still have a retry.
 const MIN_ATTEMPTS: u32 = 3;
+/// Handlers that have turned slow once are likely to do so again.
+const PAUSE: Duration = Duration::from_secs(300);
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -32,6 +36,7 @@ pub(super) struct Prefetch {
     /// The number of successes since the last sign that prefetching is useless or harmful. It limits
     /// the prefetch, so that a few quick handlers cannot attract a long queue.
     credit: usize,
+    paused_until: Option<Instant>,
 }
 
 impl Prefetch {
@@ -56,6 +61,7 @@ impl Prefetch {
             round_trip: None,
             message_bytes: 0,
             credit: 0,
+            paused_until: None,
         }
     }
 
@@ -72,9 +78,11 @@ impl Prefetch {
         (needed as usize).min(self.credit).min(fitting)
     }
 
-    pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool) {
+    pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool, now: Instant) {
         self.handler_time = Some(smoothed(self.handler_time, ran));
-        self.credit = self.max.min(self.credit + usize::from(has_succeeded));
+        if has_succeeded && self.paused_until.is_none_or(|until| until <= now) {
+            self.credit = self.max.min(self.credit + 1);
+        }
     }
 
     /// Records a response with `received` of the `requested` messages.
@@ -101,8 +109,14 @@ impl Prefetch {
         }
     }
 
+    /// Ends the prefetching for a while, because it has cost messages an attempt.
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.restart();
+        self.paused_until = Some(now + PAUSE);
+    }
+
     /// Ends the prefetching until handlers have succeeded again.
-    pub(super) fn restart(&mut self) {
+    fn restart(&mut self) {
         self.credit = 0;
     }
 }

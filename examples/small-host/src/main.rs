@@ -23,9 +23,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post, put};
-use dispatch_api::consume::{
-    BuiltSource, Consumer, ConsumerSettings, Received, SourceRegistry, Stop,
-};
+use dispatch_api::consume::{BuiltSource, Consumer, Received, SourceRegistry, Stop};
 use dispatch_api::message::HeaderField;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{ErrorClass, Sender};
@@ -40,7 +38,6 @@ use crate::routing::{DRAIN_TIMEOUT, Routing, SOURCE, check};
 
 /// Senders commonly wait for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 struct App {
     services: HostServices,
@@ -193,8 +190,7 @@ async fn health(State(app): State<Arc<App>>) -> (StatusCode, String) {
 }
 
 async fn consume(queue: BuiltSource, stop: Stop) -> Result<()> {
-    let consumer =
-        Consumer::new(ConsumerSettings::default().with_breaker()).retry_pause(RETRY_PAUSE);
+    let consumer = Consumer::default().with_breaker();
     let running = consumer.run_until(queue, handle, stop.requested());
     let report = running.await.context("consumer")?;
     tracing::info!(?report, "the consumer has stopped");

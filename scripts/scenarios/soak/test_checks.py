@@ -21,9 +21,8 @@ from ..harness.ledger import (
     Ledger,
     Message,
 )
-from .cluster import BILLING, OWN, QUEUES, new_secret
+from .cluster import BILLING, OWN, QUEUES, SLOTS, new_secret
 from .databases import Rows
-from .cluster import SLOTS
 from .faults import judge_delays, judge_slots, require_retries
 from .ingest import RECONNECT_TIME, Ingest
 from .logs import check_log

@@ -58,7 +58,9 @@ impl Deliveries {
                 let is_first = received.redelivery_count().is_none_or(|count| count <= 1);
                 let is_overdue = now - ready.since >= MAX_PREFETCHED_WAIT;
                 if is_overdue && is_first && !received.is_last_attempt() {
-                    self.prefetch.restart();
+                    self.prefetch.pause(now);
+                    self.breaker
+                        .released(received, self.broker.retries_as_copies);
                     self.give_back_ready(ready);
                 } else {
                     self.ready.push_back(ready);

@@ -97,7 +97,7 @@ impl Deliveries {
             self.streaks
                 .handler_ended(&started.received, settlement, is_exempt);
             self.prefetch
-                .handler_ended(*ran, settlement == Settlement::Ack);
+                .handler_ended(*ran, settlement == Settlement::Ack, now);
         }
 
         let others_succeed = match &started.group {

@@ -104,7 +104,8 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// [`Consumer::run_source`](crate::consume::Consumer::run_source) open the source again.
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError>;
 
-    /// Returns the subscription's constant properties. The default describes an unordered queue.
+    /// Returns the subscription's constant properties. The default describes an unordered queue, so a
+    /// wrapper must forward this method, or its consumer ignores the order of groups.
     fn properties(&self) -> Properties {
         Properties::default()
     }

@@ -4,10 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::consume::{Consumer, ConsumerReport, Handler, Received, Settlement, Stop};
+use dispatch_api::consume::{
+    Consumer, ConsumerHealth, ConsumerReport, Handler, Received, Settlement, Stop,
+};
 use dispatch_api::routes::RateLimit;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -198,4 +201,39 @@ async fn a_waiting_delivery_is_not_handled_once_its_lease_is_lost() {
         assert_eq!(log.get().begun, ["a"]);
         assert_eq!(subscription.settled(Settlement::Retry), ["b", "c"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_messages_do_not_keep_the_breaker_from_opening() {
+    let (queue, began) = (backlog(Kind::OldestFirst, 3, 1_000, 1), Instant::now());
+    let handler = move |_| async move {
+        let is_outage = (100 * MILLI..600 * SECOND).contains(&began.elapsed());
+        sleep(if is_outage { 10 * SECOND } else { MILLI }).await;
+        if is_outage {
+            Settlement::RetryAfter(SECOND)
+        } else {
+            Settlement::Ack
+        }
+    };
+    let consumer = Consumer::new(settings(HANDLERS)).with_breaker();
+    let health = consumer.health();
+
+    let mut running = pin!(consumer.run(Arc::new(queue), handler, Stop::new()));
+    timeout(25 * SECOND, &mut running).await.unwrap_err();
+    assert_eq!(*health.borrow(), ConsumerHealth::BreakerOpen);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recurring_slow_handlers_cost_at_most_one_round_of_attempts() {
+    let queue = backlog(Kind::OldestFirst, 5, 2_000, 1);
+    let (stop, running) = start(&queue, |received: Received| async move {
+        let is_slow = number(&received) % 200 >= 200 - HANDLERS;
+        sleep(if is_slow { 20 * SECOND } else { MILLI }).await;
+        Settlement::Ack
+    });
+
+    queue.emptied().await;
+    stop.by(Instant::now());
+    let released = running.await.unwrap().given_back;
+    assert!((1..=9 * HANDLERS as u64).contains(&released), "{released}");
 }

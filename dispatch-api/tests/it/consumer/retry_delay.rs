@@ -21,6 +21,7 @@ async fn the_default_delay_suits_the_attempts_and_never_replaces_a_setting() {
         (Consumer::default(), 2, 60),
         (Consumer::default(), 3, 30),
         (Consumer::default(), 6, 30),
+        (Consumer::default().with_breaker(), 5, 30),
         (Consumer::default(), 7, 1),
         (Consumer::default(), 1_000, 1),
         (Consumer::default().retry_pause(SECOND), 5, 1),
