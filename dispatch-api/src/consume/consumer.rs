@@ -338,10 +338,8 @@ impl Consumer {
         stop: Stop,
     ) -> ConsumerReport {
         let span = tracing::error_span!("consumer", source = subscription.name());
-        Driver::new(&self.shared, subscription, origin, outage, handler, stop)
-            .run()
-            .instrument(span)
-            .await
+        let driver = || Driver::new(&self.shared, subscription, origin, outage, handler, stop);
+        span.in_scope(driver).run().instrument(span).await
     }
 }
 

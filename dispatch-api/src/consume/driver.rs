@@ -97,7 +97,7 @@ impl<H: Handler> Driver<H> {
         let deliveries = Arc::new(Mutex::new(deliveries));
 
         Self {
-            workers: Arc::new(Workers::new(consumer, &deliveries, handler, stop)),
+            workers: Workers::new(consumer, &deliveries, handler, stop),
             deliveries,
             settings: consumer.settings.clone(),
             observer: Arc::clone(&consumer.observer),

@@ -23,6 +23,7 @@ pub(crate) mod receive;
 pub(crate) mod registry;
 mod repeat;
 mod settings;
+mod settlements;
 mod settling;
 mod shared;
 mod tally;

@@ -20,6 +20,8 @@ const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
 const MIN_ATTEMPTS: u32 = 3;
 /// Handlers that have turned slow once are likely to do so again.
 const PAUSE: Duration = Duration::from_secs(300);
+/// Such a handler takes about as long as the consumer's own work for a message.
+const INSTANT: Duration = Duration::from_micros(5);
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -76,6 +78,10 @@ impl Prefetch {
         let needed = self.handlers as f64 * (2 * round_trip).div_duration_f64(handler_time);
         let fitting = MAX_BYTES / self.message_bytes.max(1);
         (needed as usize).min(self.credit).min(fitting)
+    }
+
+    pub(super) fn are_handlers_instant(&self) -> bool {
+        self.handler_time.is_some_and(|it| it < INSTANT)
     }
 
     pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool, now: Instant) {

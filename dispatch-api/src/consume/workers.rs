@@ -2,7 +2,7 @@
 //!
 //! A *worker* is a task that handles one ready delivery after another, and ends when none is left. It
 //! applies its own results under a lock, and wakes the consumer's loop only if that has work to do. A
-//! settlement gets a task only if it does not complete at once. Instant handlers therefore need
+//! settlement that does not complete at once joins the [`Settlements`]. Instant handlers therefore need
 //! neither a task nor a change of thread for each message.
 
 use std::panic::AssertUnwindSafe;
@@ -24,6 +24,7 @@ use super::deliveries::{Deliveries, Handled, Started};
 use super::handler::{Handler, Observer};
 use super::overruns::Overruns;
 use super::settings::ConsumerSettings;
+use super::settlements::Settlements;
 use super::settling::{Done, Settling};
 use super::shared::Shared;
 use crate::contract::panics::catch_recorder_panic;
@@ -43,6 +44,8 @@ pub(super) struct Workers<H> {
     pub(super) overruns: Overruns,
     /// The consumer's loop owns the deliveries, so that they are dropped with it.
     deliveries: Weak<Mutex<Deliveries>>,
+    /// Their task owns them, so that they are dropped with its runtime.
+    settlements: Weak<Settlements>,
     /// Wakes the consumer's loop.
     pub(super) changed: Notify,
     is_single_threaded: bool,
@@ -51,6 +54,15 @@ pub(super) struct Workers<H> {
     /// Wakes the tasks at the shutdown deadline. This is not a `watch` channel, which would wake
     /// the tasks in a random order, so that a seeded run could not be reproduced.
     abandoned: Notify,
+}
+
+/// A settlement that has been started.
+enum Settled {
+    AtOnce(Done),
+    /// It has joined the settlements in progress, of which `others` have completed.
+    Later {
+        others: Vec<Done>,
+    },
 }
 
 pub(super) fn lock(deliveries: &Mutex<Deliveries>) -> MutexGuard<'_, Deliveries> {
@@ -83,14 +95,25 @@ impl<H> Workers<H> {
     }
 }
 
+/// Ends the task of the settlements. Each of them keeps this value alive.
+impl<H> Drop for Workers<H> {
+    fn drop(&mut self) {
+        if let Some(settlements) = self.settlements.upgrade() {
+            settlements.signal.set();
+        }
+    }
+}
+
 impl<H: Handler> Workers<H> {
     pub(super) fn new(
         consumer: &Shared,
         deliveries: &Arc<Mutex<Deliveries>>,
         handler: H,
         stop: Stop,
-    ) -> Self {
-        Self {
+    ) -> Arc<Self> {
+        let settlements = Arc::new(Settlements::default());
+        let workers = Arc::new(Self {
+            settlements: Arc::downgrade(&settlements),
             handler,
             settings: consumer.settings.clone(),
             observer: Arc::clone(&consumer.observer),
@@ -102,6 +125,29 @@ impl<H: Handler> Workers<H> {
             is_closed: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             abandoned: Notify::new(),
+        });
+
+        let finishing = Self::finish_settlements(Arc::downgrade(&workers), settlements);
+        tokio::spawn(finishing.in_current_span());
+        workers
+    }
+
+    /// Applies the results of the settlements, until nothing can start another.
+    async fn finish_settlements(workers: Weak<Self>, settlements: Arc<Settlements>) {
+        loop {
+            settlements.signal.wait().await;
+            let Some(workers) = workers.upgrade() else {
+                return;
+            };
+
+            let (completed, now) = (settlements.poll(None), Instant::now());
+            if let Some(deliveries) = workers.deliveries().filter(|_| !completed.is_empty()) {
+                let mut state = lock(&deliveries);
+                completed
+                    .into_iter()
+                    .for_each(|done| state.finish(done, now));
+                workers.carry_out(&deliveries, state, now);
+            }
         }
     }
 
@@ -120,11 +166,16 @@ impl<H: Handler> Workers<H> {
         let mut has_woken = false;
         while let Some(settling) = state.next_settlement(&self.stop) {
             drop(state);
-            let done = self.settle(settling);
-            has_woken |= done.is_none();
-            state = lock(deliveries);
-            if let Some(done) = done {
-                state.finish(done, now);
+            match self.settle(settling) {
+                Settled::AtOnce(done) => {
+                    state = lock(deliveries);
+                    state.finish(done, now);
+                }
+                Settled::Later { others } => {
+                    has_woken |= self.are_settlements_woken();
+                    state = lock(deliveries);
+                    others.into_iter().for_each(|done| state.finish(done, now));
+                }
             }
         }
 
@@ -146,29 +197,26 @@ impl<H: Handler> Workers<H> {
         self.stop.deadline().is_none_or(|deadline| now < deadline)
     }
 
-    /// Returns the result if the settlement completes at once. Otherwise a task applies it.
-    fn settle(self: &Arc<Self>, settling: Settling) -> Option<Done> {
+    fn are_settlements_woken(&self) -> bool {
+        self.settlements
+            .upgrade()
+            .is_some_and(|it| it.signal.is_set())
+    }
+
+    fn settle(self: &Arc<Self>, settling: Settling) -> Settled {
         let workers = Arc::clone(self);
-        let mut running =
-            Box::pin(async move { settling.run(&*workers.observer, workers.abandoned()).await });
+        let running = async move { settling.run(&*workers.observer, workers.abandoned()).await };
+        let mut running = Box::pin(running);
         let polled = running
             .as_mut()
             .poll(&mut Context::from_waker(Waker::noop()));
         if let Poll::Ready(done) = polled {
-            return Some(done);
+            return Settled::AtOnce(done);
         }
 
-        let workers = Arc::clone(self);
-        let finishing = async move {
-            let (done, now) = (running.await, Instant::now());
-            if let Some(deliveries) = workers.deliveries() {
-                let mut state = lock(&deliveries);
-                state.finish(done, now);
-                workers.carry_out(&deliveries, state, now);
-            }
-        };
-        tokio::spawn(finishing.in_current_span());
-        None
+        let settlements = self.settlements.upgrade();
+        let others = settlements.map_or_else(Vec::new, |it| it.poll(Some(running)));
+        Settled::Later { others }
     }
 
     fn spawn_worker(self: &Arc<Self>) {
@@ -208,7 +256,12 @@ impl<H: Handler> Workers<H> {
                 let mut handling = pin!(self.handle(&started.received));
                 match poll_immediate(&mut handling).await {
                     Some(settlement) => (settlement, false),
-                    None => (handling.await, true),
+                    None => {
+                        if started.is_alone {
+                            self.handler_waits(now);
+                        }
+                        (handling.await, true)
+                    }
                 }
             };
             let started_at = std::mem::replace(&mut now, Instant::now());
@@ -216,6 +269,7 @@ impl<H: Handler> Workers<H> {
                 started,
                 settlement,
                 ran: now - started_at,
+                has_waited,
             };
 
             let has_woken = self.end_handler(handled, now)?;
@@ -224,6 +278,15 @@ impl<H: Handler> Workers<H> {
             }
             consume_budget().await;
             now = Instant::now();
+        }
+    }
+
+    /// Starts the other workers, because the handlers are no longer instant.
+    fn handler_waits(self: &Arc<Self>, now: Instant) {
+        if let Some(deliveries) = self.deliveries() {
+            let mut state = lock(&deliveries);
+            state.use_all_workers();
+            self.carry_out(&deliveries, state, now);
         }
     }
 

@@ -126,7 +126,10 @@ impl Deliveries {
         // Batches can bring more groups than there are handlers. Prefetched deliveries are handled
         // unless their release is free.
         if self.broker.order == GroupOrder::LockedInBatches || !self.broker.release_is_attempt {
-            let free = self.concurrency.get() - self.handlers;
+            let free = match self.broker.release_is_attempt {
+                true => self.concurrency.get() - self.handlers,
+                false => 0,
+            };
             for ready in self.ready.split_off(free.min(self.ready.len())) {
                 match ready.delivery.received().is_last_attempt() && self.broker.release_is_attempt
                 {

@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::support::{Log, SECOND, Scripted, Step};
+use super::support::{Log, SECOND, Scripted, Step, settings, start};
 
 tokio::task_local! {
     static TENANT: &'static str;
@@ -109,6 +109,35 @@ async fn a_handler_that_blocks_does_not_stop_the_timers_of_the_runtime() {
         report.unwrap();
         assert_eq!(*was_unblocked.lock().unwrap(), Some(true), "{run:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_blocks_after_instant_ones_holds_up_no_other_message_or_ack() {
+    let messages = [("instant", None); 200]
+        .into_iter()
+        .chain([("blocks", None), ("next", None)]);
+    let subscription =
+        Scripted::unordered([Step::ReturnsAfter(Duration::ZERO, messages.collect())]);
+    subscription.set_settlement_latency(Duration::from_millis(1));
+    let (unblock, unblocked) = mpsc::channel::<()>();
+    let unblocked = Mutex::new(unblocked);
+
+    let handler = Log::default().handler(Duration::ZERO, move |received| {
+        if received.id() == "blocks" {
+            let _ = unblocked.lock().unwrap().recv();
+        }
+        Settlement::Ack
+    });
+    let _running = start(&subscription, settings(8), handler);
+
+    let others = async {
+        while subscription.settled(Settlement::Ack).len() < 201 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let ended = tokio::time::timeout(20 * SECOND, others).await;
+    drop(unblock);
+    ended.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
