@@ -5,8 +5,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 
-use super::buffer::Buffered;
-use super::record::StoredRecord;
+use super::record::{Buffered, StoredRecord};
 
 /// The keys of one partition that have a record which is retried in place.
 #[derive(Default)]

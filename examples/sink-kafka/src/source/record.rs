@@ -4,6 +4,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use rdkafka::message::{
     BorrowedHeaders, BorrowedMessage, Header, Headers as _, Message as _, Timestamp,
 };
 
+use super::record_id::RecordId;
 use crate::producer::Record;
 
 /// An owned copy of a record that was read from the topic.
@@ -34,6 +36,12 @@ pub(super) struct StoredRecord {
     pub(super) is_postponed: bool,
     /// An estimate of the record's memory, in bytes.
     pub(super) size: usize,
+}
+
+/// A record between the client and a receive.
+pub(super) struct Buffered {
+    pub(super) record_id: RecordId,
+    pub(super) record: Arc<StoredRecord>,
 }
 
 #[derive(Clone)]

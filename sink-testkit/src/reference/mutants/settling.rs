@@ -15,7 +15,7 @@ use super::changes::{
 };
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
-use crate::doubles::MemoryQueue;
+use crate::reference::memory_queue::MemoryQueue;
 use crate::reference::mode::Mode;
 use crate::reference::wire::{Handle, Refusal, Reply};
 
