@@ -62,8 +62,9 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///   over a second, or, except on Kafka, if a message may have
 ///   [fewer than three attempts](super::Properties::attempt_limit).
 ///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
-///   other consumers, and prefetching pauses for five minutes. That release, or a crash, costs a prefetched message one attempt. So does a
-///   shutdown whose deadline passes while every handler is busy.
+///   other consumers. That release, or a crash, costs a prefetched message one attempt. So does a
+///   shutdown whose deadline passes while every handler is busy. After such a release, or a throttled
+///   receive, prefetching pauses for five minutes.
 /// - An empty queue has one open receive. If the subscription has a
 ///   [limit per receive](super::Properties::max_receive), each prompt response with messages allows
 ///   one more, up to 64, and each poll that had to wait one fewer.

@@ -365,7 +365,7 @@ impl<H: Handler> Driver<H> {
                 }
                 self.is_stale |= self.origin.is_some() && is_lasting(&error);
                 self.outage.receive_failed(began, &error);
-                return self.deliveries().receive_failed(max);
+                return self.deliveries().receive_failed(max, error.class());
             }
         };
         self.outage.received(began);

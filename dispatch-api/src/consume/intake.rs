@@ -122,8 +122,16 @@ impl Intake {
     }
 
     /// Records a response with `received` messages, which arrived after `took`.
-    pub(super) fn receive_ended(&mut self, max: NonZeroUsize, received: usize, took: Duration) {
+    pub(super) fn receive_ended(
+        &mut self,
+        max: NonZeroUsize,
+        received: usize,
+        took: Duration,
+        now: Instant,
+    ) {
         self.close(max, received);
+        // The handlers of this response may soon be free too.
+        self.idle_until.take_if(|until| *until <= now);
         if received == 0 {
             self.window = 1;
             return;

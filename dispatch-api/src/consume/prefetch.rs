@@ -18,7 +18,7 @@ const MAX_BYTES: usize = 8 << 20;
 const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
 /// A prefetched message can lose an attempt without being handled, and must then still have a retry.
 const MIN_ATTEMPTS: u32 = 3;
-/// Handlers that have turned slow once are likely to do so again.
+/// Slow handlers and throttles are likely to recur.
 const PAUSE: Duration = Duration::from_secs(300);
 /// Such a handler takes about as long as the consumer's own work for a message.
 const INSTANT: Duration = Duration::from_micros(5);
@@ -115,7 +115,7 @@ impl Prefetch {
         }
     }
 
-    /// Ends the prefetching for a while, because it has cost messages an attempt.
+    /// Ends the prefetching for a while, because it has cost attempts or met a throttle.
     pub(super) fn pause(&mut self, now: Instant) {
         self.restart();
         self.paused_until = Some(now + PAUSE);

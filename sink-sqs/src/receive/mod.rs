@@ -4,6 +4,7 @@ mod api;
 mod attempt_ids;
 mod delivery;
 mod manage;
+mod probe;
 mod pull;
 mod redrive;
 mod settler;

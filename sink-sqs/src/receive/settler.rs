@@ -17,6 +17,7 @@ use futures_util::future::poll_immediate;
 use tokio::time::{Instant, sleep};
 
 use super::api::SqsApi;
+use super::probe::Probe;
 use super::visibility::ChangeVisibility;
 use crate::wire::{MAX_BATCH_ENTRIES, ReceiptEntry};
 
@@ -68,14 +69,21 @@ impl ChangeVisibility for QueueCalls {
     }
 }
 
-impl BatchSender for QueueCalls {
+/// Sends the batches of one kind of settlement.
+#[derive(Debug)]
+struct Batches {
+    queue: QueueCalls,
+    probe: Probe,
+}
+
+impl BatchSender for Batches {
     type Entry = Change;
 
     async fn send(&self, changes: Vec<Change>, _: Flush) -> Vec<Answer> {
         let entries: Vec<_> = changes.iter().map(Change::entry).collect();
-        let deadline = self.api.deadline();
-        let call = self.api.settle_batch(&self.queue_url, &entries, deadline);
-        call.await
+        let QueueCalls { api, queue_url } = &self.queue;
+        let call = api.settle_batch(queue_url, &entries, api.deadline());
+        self.probe.send(entries.len(), call).await
     }
 }
 
@@ -90,8 +98,8 @@ pub(super) struct Settler {
 
 #[derive(Debug)]
 struct Batchers {
-    deletes: Batcher<QueueCalls>,
-    visibility_changes: Batcher<QueueCalls>,
+    deletes: Batcher<Batches>,
+    visibility_changes: Batcher<Batches>,
     /// The batchers' only tenant.
     tenant: Arc<str>,
 }
@@ -111,10 +119,14 @@ impl Settler {
         settings.queue_max_tenant_entries = usize::MAX;
         settings.queue_max_bytes = usize::MAX;
 
+        let batcher = || {
+            let (queue, probe) = (queue.clone(), Probe::default());
+            Batcher::new(Batches { queue, probe }, settings)
+        };
         Self {
             batchers: in_batches.then(|| Batchers {
-                deletes: Batcher::new(queue.clone(), settings),
-                visibility_changes: Batcher::new(queue.clone(), settings),
+                deletes: batcher(),
+                visibility_changes: batcher(),
                 tenant: "".into(),
             }),
             queue,

@@ -304,7 +304,16 @@ async fn a_general_endpoint_that_is_not_sts_is_named_and_can_be_overridden() {
         return;
     };
     let options = role(&world, |options, _| options.queue_url = Some(queue_url));
-    match deliver(&sink_of(options, &world.services)).await {
+    let sink = sink_of(options, &world.services);
+    let mut result = deliver(&sink).await;
+    // On a busy machine, the first call can return before the role has been assumed.
+    while result
+        .as_ref()
+        .is_err_and(|it| it.code() == "CredentialsPending")
+    {
+        result = deliver(&sink).await;
+    }
+    match result {
         Ok(()) => assert!(std::env::var_os("AWS_ENDPOINT_URL_STS").is_some()),
         Err(error) => assert!(error.text().contains("set AWS_ENDPOINT_URL_STS"), "{error}"),
     }

@@ -9,6 +9,7 @@ use super::Deliveries;
 use crate::consume::breaker::Permit;
 use crate::consume::groups::Admitted;
 use crate::consume::intake::Next;
+use crate::contract::error::ErrorClass;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::properties::GroupOrder;
 
@@ -122,14 +123,19 @@ impl Deliveries {
         deliveries: Vec<Box<dyn Delivery>>,
         took: Duration,
     ) {
-        self.intake.receive_ended(max, deliveries.len(), took);
+        self.intake
+            .receive_ended(max, deliveries.len(), took, Instant::now());
         self.prefetch
             .receive_ended(max.get(), deliveries.len(), took);
         self.accept(deliveries);
     }
 
-    pub(in crate::consume) fn receive_failed(&mut self, max: NonZeroUsize) {
+    pub(in crate::consume) fn receive_failed(&mut self, max: NonZeroUsize, class: ErrorClass) {
         self.intake.receive_failed(max);
+        // The broker limits the rate, so further receives would only be throttled too.
+        if matches!(class, ErrorClass::RetryAfter(_)) {
+            self.prefetch.pause(Instant::now());
+        }
         self.accept(Vec::new());
     }
 
