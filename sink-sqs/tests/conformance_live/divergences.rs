@@ -7,10 +7,17 @@ pub(crate) fn of(emulator: &str, mode: &str) -> Vec<Divergence> {
     let known: &[Divergence] = match emulator {
         "moto" if is_fifo => MOTO_FIFO,
         "elasticmq" if mode == "fifo-batched" => ELASTICMQ_FIFO_BATCHED,
+        "elasticmq" if !is_fifo => ELASTICMQ_STANDARD,
         _ => &[],
     };
     known.to_vec()
 }
+
+const ELASTICMQ_STANDARD: &[Divergence] = &[Divergence {
+    case: "lease_expires_behind_held_deliveries",
+    reason: "ElasticMQ does not reorder its queue when a visibility timeout is extended, and a receive \
+             stops at the first hidden message",
+}];
 
 const NO_SEQUENCE_NUMBER: &str = "ElasticMQ omits SequenceNumber from SendMessageBatch results";
 
