@@ -79,7 +79,7 @@ root=$scratch/$name
 install -D -t "$root/bin" "$programs"/{dispatcher,worker}
 install -D -m 644 -t "$root/lib/systemd/system" examples/deploy/systemd/*.service
 install -D -m 644 -t "$root/share/doc/dispatcher" CHANGELOG.md LICENSE-APACHE LICENSE-MIT
-install -D -m 644 -t "$root/share/doc/dispatcher/docs" docs/upgrading.md docs/upgrading-older.md
+install -D -m 644 -t "$root/share/doc/dispatcher/docs" docs/upgrading.md
 install -D -m 644 -t "$root/share/doc/dispatcher/examples" examples/deploy/systemd/*.toml
 scripts/release/notices.py --package dispatcher --package worker --features "${FEATURES:-}" >"$root/share/doc/dispatcher/THIRD-PARTY-NOTICES"
 mkdir -p "$root/share/man/man1"
