@@ -1,10 +1,12 @@
-"""Runs moto's server without three races in its SQS queues.
+"""Runs moto's server without four races in its SQS queues.
 
 moto rebuilds the list of messages without its lock, so concurrent requests can undo a deletion.
 It receives without that lock too, so concurrent requests can return the same message.
+A long poll reads the locked FIFO groups only when it begins, so two polls can split a group.
 It also counts visible and hidden messages at different times, and misses those that reappear between.
 """
 
+import time
 from typing import Any
 from unittest.mock import patch
 
@@ -22,16 +24,17 @@ def delete_under_lock(queue: Queue, receipt_handle: str) -> None:
 
 
 def receive_under_lock(
-    backend: SQSBackend, queue_name: str, *args: Any, **kwargs: Any
+    backend: SQSBackend, queue_name: str, count: int, wait_seconds: int, *args: Any
 ) -> list[Message]:
-    with backend.get_queue(queue_name)._messages_lock:
-        return receive_message(backend, queue_name, *args, **kwargs)
-
-
-def wait_without_lock(queue: Queue, timeout: int) -> None:
-    """Always releases the lock. moto does not wait at all if a blocked FIFO group has messages."""
+    """Replaces a long poll by short ones, each of which reads the locked groups again."""
+    queue, end = backend.get_queue(queue_name), time.monotonic() + wait_seconds
     with queue._messages_lock:
-        queue._messages_lock.wait(0.01 if queue.messages else timeout)
+        while True:
+            messages = receive_message(backend, queue_name, count, 0, *args)
+            if messages or time.monotonic() >= end:
+                return messages
+            # Only a new message ends this wait, and an unlocked group does not.
+            queue._messages_lock.wait(0.01 if queue.messages else 1)
 
 
 def get_stable_attributes(
@@ -48,7 +51,6 @@ def get_stable_attributes(
 if __name__ == "__main__":
     with (
         patch.object(Queue, "delete_message", delete_under_lock),
-        patch.object(Queue, "wait_for_messages", wait_without_lock),
         patch.object(SQSBackend, "receive_message", receive_under_lock),
         patch.object(SQSBackend, "get_queue_attributes", get_stable_attributes),
     ):

@@ -152,9 +152,7 @@ impl Subject {
         let done = timeout(TIMEOUT, handled.wait_for(|numbers| is_complete(numbers)));
         let queue = self.queue.clone().fifo_batches(true);
 
-        // Moto can split a FIFO group between concurrent receives.
-        let is_moto = matches!(&self.queues.service.kind, Kind::Emulator(name) if name == "moto");
-        let consumer = Consumer::default().concurrency(if is_moto { 1 } else { 8 });
+        let consumer = Consumer::default().concurrency(8);
         let running = consumer.run_until(queue, handler, done);
         let report = running.await.map_err(failed("run_until"))?;
 
