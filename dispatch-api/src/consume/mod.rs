@@ -23,7 +23,7 @@ pub(crate) mod receive;
 pub(crate) mod registry;
 mod repeat;
 mod settings;
-mod settlements;
+mod settlement_task;
 mod settling;
 mod shared;
 mod tally;

@@ -29,8 +29,8 @@ const SMOOTHING: u32 = 8;
 pub(super) struct Prefetch {
     handlers: usize,
     max: usize,
-    /// `Unlimited` if a release uses no attempt.
-    attempt_limit: AttemptLimit,
+    /// Whether the release of a prefetched message brings it closer to its dead-letter queue.
+    has_costly_releases: bool,
     handler_time: Option<Duration>,
     round_trip: Option<Duration>,
     /// The size of the largest recent message.
@@ -51,14 +51,14 @@ impl Prefetch {
         let is_safe = has_spare_attempts || !broker.release_is_attempt;
         // Each free handler already requests a whole batch.
         let is_needed = broker.order != GroupOrder::LockedInBatches;
+        let max = handlers.saturating_mul(MAX_PER_HANDLER * usize::from(is_safe && is_needed));
 
         Self {
             handlers,
-            max: handlers.saturating_mul(MAX_PER_HANDLER * usize::from(is_safe && is_needed)),
-            attempt_limit: match broker.release_is_attempt {
-                true => broker.attempt_limit,
-                false => AttemptLimit::Unlimited,
-            },
+            max,
+            has_costly_releases: max > 0
+                && broker.release_is_attempt
+                && matches!(broker.attempt_limit, AttemptLimit::Max(_)),
             handler_time: None,
             round_trip: None,
             message_bytes: 0,
@@ -107,12 +107,11 @@ impl Prefetch {
 
     pub(super) fn received(&mut self, message: &Received) {
         self.message_bytes = self.message_bytes.max(message.body().len());
-        // A stop would dead-letter a last attempt that is still waiting for a handler, so the
-        // prefetching ends one attempt earlier.
-        let next_attempt = message.redelivery_count().unwrap_or(1).saturating_add(1);
-        if self.attempt_limit.is_reached_by(next_attempt) {
-            self.restart();
-        }
+    }
+
+    /// Whether a waiting message may have been prefetched and released before, at the cost of an attempt.
+    pub(super) fn is_at_risk(&self, message: &Received) -> bool {
+        self.has_costly_releases && message.redelivery_count().is_some_and(|count| count > 1)
     }
 
     /// Ends the prefetching for a while, because it has cost attempts or met a throttle.

@@ -24,7 +24,7 @@ use super::deliveries::{Deliveries, Handled, Started};
 use super::handler::{Handler, Observer};
 use super::overruns::Overruns;
 use super::settings::ConsumerSettings;
-use super::settlements::Settlements;
+use super::settlement_task::Settlements;
 use super::settling::{Done, Settling};
 use super::shared::Shared;
 use crate::contract::panics::catch_recorder_panic;

@@ -28,8 +28,31 @@ impl Deliveries {
             let waiting = self.groups.take_waiting_of(&name);
             self.give_back_from(&name, waiting);
         }
-        for ready in std::mem::take(&mut self.ready) {
+
+        let (at_risk, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ready)
+            .into_iter()
+            .partition(|ready| self.prefetch.is_at_risk(ready.delivery.received()));
+        for ready in others {
             self.give_back_ready(ready);
+        }
+        self.give_back_gradually(at_risk);
+    }
+
+    /// Makes as many messages visible each second as there are handlers. If they returned together,
+    /// the next consumer would prefetch them too, and a rolling restart could use all their attempts.
+    fn give_back_gradually(&mut self, deliveries: Vec<Ready>) {
+        for (index, ready) in deliveries.into_iter().enumerate() {
+            let delay = Duration::from_secs(1 + (index / self.concurrency) as u64);
+            self.settle(Settling {
+                received: ready.delivery.received().clone(),
+                delivery: ready.delivery,
+                group: None,
+                disposition: Disposition::GivenBack,
+                settlement: Settlement::RetryAfter(delay),
+            });
+            if let Some(name) = ready.group {
+                self.continue_group(name, Instant::now());
+            }
         }
     }
 

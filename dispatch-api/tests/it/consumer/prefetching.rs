@@ -45,13 +45,22 @@ fn number(received: &Received) -> usize {
     received.id().parse().unwrap()
 }
 
-/// Acknowledges the first 300 messages after a millisecond, and the others after `slow`.
-fn turning_slow(log: &Log, slow: Duration) -> impl Handler + use<> {
+fn unhandled_dead_letters(queue: &RedriveQueue, log: &Log) -> Vec<usize> {
+    let handled =
+        BTreeSet::<usize>::from_iter(log.get().begun.iter().map(|it| it.parse().unwrap()));
+    let mut dead = queue.state().dead.clone();
+    dead.retain(|number| !handled.contains(number));
+    dead
+}
+
+/// Acknowledges `count` messages from number 300 on after `slow`, and the others after a millisecond.
+fn turning_slow(log: &Log, count: usize, slow: Duration) -> impl Handler + use<> {
     let log = log.clone();
     move |received: Received| {
         let running = log.begin(&received);
         async move {
-            sleep(if number(&received) < 300 { MILLI } else { slow }).await;
+            let is_slow = (300..300 + count).contains(&number(&received));
+            sleep(if is_slow { slow } else { MILLI }).await;
             drop(running);
             Settlement::Ack
         }
@@ -94,7 +103,7 @@ async fn nothing_is_prefetched_for_slow_handlers_or_for_messages_with_few_attemp
 async fn a_second_consumer_gets_the_prefetched_messages_of_handlers_that_have_turned_slow() {
     for kind in KINDS {
         let (queue, first, second) = (backlog(kind, 3, 380, 1), Log::default(), Log::default());
-        let _first = start(&queue, turning_slow(&first, 200 * SECOND));
+        let _first = start(&queue, turning_slow(&first, 80, 200 * SECOND));
         sleep(SECOND).await;
         let _second = start(&queue, second.acks_after(MILLI));
 
@@ -112,7 +121,7 @@ async fn a_stop_starts_no_handler_after_its_deadline_and_dead_letters_no_unhandl
         let (queue, log) = (backlog(kind, attempts, 400, seed), Log::default());
 
         for _ in 0..4 {
-            let (stop, running) = start(&queue, turning_slow(&log, 60 * SECOND));
+            let (stop, running) = start(&queue, turning_slow(&log, 100, 60 * SECOND));
             sleep(MILLI * random.choice([50, 200, 2_000, 8_000]).unwrap()).await;
             let grace_period = SECOND * random.choice([1, 25]).unwrap();
             stop.by(Instant::now() + grace_period);
@@ -123,13 +132,35 @@ async fn a_stop_starts_no_handler_after_its_deadline_and_dead_letters_no_unhandl
             assert_eq!(log.get().begun.len(), begun, "seed {seed}");
         }
 
-        let handled = BTreeSet::from_iter(log.get().begun.iter().map(|it| it.parse().unwrap()));
-        let dead = BTreeSet::from_iter(queue.state().dead.clone());
-        assert!(
-            dead.is_subset(&handled),
-            "seed {seed}: {:?}",
-            dead.difference(&handled)
-        );
+        assert_eq!(unhandled_dead_letters(&queue, &log), [0; 0], "seed {seed}");
+    }
+}
+
+/// Each stop releases messages to consumers that are prefetching, and that are stopped next.
+#[tokio::test(start_paused = true)]
+async fn a_rolling_restart_dead_letters_no_unhandled_message() {
+    for seed in 0..60 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(3..=5));
+        let long_jobs = random.choice([HANDLERS, 3 * HANDLERS, 60]).unwrap();
+        let (queue, log) = (backlog(kind, attempts, 4_000, seed), Log::default());
+        let handler = || turning_slow(&log, long_jobs, 60 * SECOND);
+
+        let (mut stop, mut running) = start(&queue, handler());
+        sleep(SECOND).await;
+        for _ in 0..8 {
+            let grace_period = SECOND * random.choice([1, 25]).unwrap();
+            stop.by(Instant::now() + grace_period);
+            sleep(grace_period - 100 * MILLI).await;
+            let successor = start(&queue, handler());
+            assert!(running.await.unwrap().is_complete(), "seed {seed}");
+            sleep(200 * MILLI).await;
+            (stop, running) = successor;
+        }
+        stop.by(Instant::now());
+        running.await.unwrap();
+
+        assert_eq!(unhandled_dead_letters(&queue, &log), [0; 0], "seed {seed}");
     }
 }
 
