@@ -22,6 +22,8 @@ const MIN_ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(300);
 /// Such a handler takes about as long as the consumer's own work for a message.
 const INSTANT: Duration = Duration::from_micros(5);
+/// At a higher rate, concurrent receives mostly wait for each other, and more of them lower the rate.
+const MAX_CONCURRENT_RATE: f64 = 20_000.0;
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -29,6 +31,8 @@ const SMOOTHING: u32 = 8;
 pub(super) struct Prefetch {
     handlers: usize,
     max: usize,
+    /// The highest number of messages per second that prefetching aims at.
+    max_rate: f64,
     /// Whether the release of a prefetched message brings it closer to its dead-letter queue.
     has_costly_releases: bool,
     handler_time: Option<Duration>,
@@ -56,6 +60,10 @@ impl Prefetch {
         Self {
             handlers,
             max,
+            max_rate: match broker.max_receive {
+                Some(_) => MAX_CONCURRENT_RATE,
+                None => f64::INFINITY,
+            },
             has_costly_releases: max > 0
                 && broker.release_is_attempt
                 && matches!(broker.attempt_limit, AttemptLimit::Max(_)),
@@ -76,8 +84,9 @@ impl Prefetch {
         }
 
         let needed = self.handlers as f64 * (2 * round_trip).div_duration_f64(handler_time);
+        let useful = self.max_rate * (2 * round_trip).as_secs_f64() - self.handlers as f64;
         let fitting = MAX_BYTES / self.message_bytes.max(1);
-        (needed as usize).min(self.credit).min(fitting)
+        (needed.min(useful) as usize).min(self.credit).min(fitting)
     }
 
     pub(super) fn are_handlers_instant(&self) -> bool {
