@@ -20,8 +20,6 @@ const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
 const MIN_ATTEMPTS: u32 = 3;
 /// Slow handlers and throttles are likely to recur.
 const PAUSE: Duration = Duration::from_secs(300);
-/// Such a handler takes about as long as the consumer's own work for a message.
-const INSTANT: Duration = Duration::from_micros(5);
 /// At a higher rate, concurrent receives mostly wait for each other, and more of them lower the rate.
 const MAX_CONCURRENT_RATE: f64 = 20_000.0;
 /// A sample moves its average by this fraction of the difference.
@@ -87,10 +85,6 @@ impl Prefetch {
         let useful = self.max_rate * (2 * round_trip).as_secs_f64() - self.handlers as f64;
         let fitting = MAX_BYTES / self.message_bytes.max(1);
         (needed.min(useful) as usize).min(self.credit).min(fitting)
-    }
-
-    pub(super) fn are_handlers_instant(&self) -> bool {
-        self.handler_time.is_some_and(|it| it < INSTANT)
     }
 
     pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool, now: Instant) {

@@ -256,12 +256,7 @@ impl<H: Handler> Workers<H> {
                 let mut handling = pin!(self.handle(&started.received));
                 match poll_immediate(&mut handling).await {
                     Some(settlement) => (settlement, false),
-                    None => {
-                        if started.is_alone {
-                            self.handler_waits(now);
-                        }
-                        (handling.await, true)
-                    }
+                    None => (handling.await, true),
                 }
             };
             let started_at = std::mem::replace(&mut now, Instant::now());
@@ -269,7 +264,6 @@ impl<H: Handler> Workers<H> {
                 started,
                 settlement,
                 ran: now - started_at,
-                has_waited,
             };
 
             let has_woken = self.end_handler(handled, now)?;
@@ -278,15 +272,6 @@ impl<H: Handler> Workers<H> {
             }
             consume_budget().await;
             now = Instant::now();
-        }
-    }
-
-    /// Starts the other workers, because the handlers are no longer instant.
-    fn handler_waits(self: &Arc<Self>, now: Instant) {
-        if let Some(deliveries) = self.deliveries() {
-            let mut state = lock(&deliveries);
-            state.use_all_workers();
-            self.carry_out(&deliveries, state, now);
         }
     }
 

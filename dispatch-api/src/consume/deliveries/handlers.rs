@@ -14,16 +14,12 @@ use crate::contract::source::properties::GroupOrder;
 /// A delivery that has waited for this long is not handled after its lease is lost.
 const MIN_WAIT_TO_SKIP: Duration = Duration::from_secs(1);
 
-const MAX_WAIT_FOR_LONE_WORKER: Duration = Duration::from_millis(50);
-
 /// A delivery whose handler is running.
 pub(in crate::consume) struct Started {
     pub(super) delivery: Box<dyn Delivery>,
     pub(in crate::consume) received: Received,
     pub(super) group: Option<Group>,
     pub(super) ticket: Ticket,
-    /// Whether no other worker starts until this handler turns out to be slow.
-    pub(in crate::consume) is_alone: bool,
 }
 
 /// A delivery whose handler has ended.
@@ -32,8 +28,6 @@ pub(in crate::consume) struct Handled {
     /// `None` if the handler was cancelled at the shutdown deadline.
     pub(in crate::consume) settlement: Option<Settlement>,
     pub(in crate::consume) ran: Duration,
-    /// Whether the handler's future was pending.
-    pub(in crate::consume) has_waited: bool,
 }
 
 impl Handled {
@@ -57,26 +51,6 @@ impl Handled {
 }
 
 impl Deliveries {
-    /// Several workers would only compete for the lock if the handlers are instant.
-    fn max_workers(&self) -> usize {
-        if self.are_instant {
-            1
-        } else {
-            self.concurrency.get()
-        }
-    }
-
-    pub(in crate::consume) fn use_all_workers(&mut self) {
-        self.are_instant = false;
-    }
-
-    /// Returns when a lone worker counts as blocked, if deliveries are waiting for it.
-    pub(super) fn lone_worker_deadline(&self) -> Option<Instant> {
-        let lacks_workers = self.are_instant && self.handlers + self.ready.len() > self.workers;
-        let first = self.ready.front().filter(|_| lacks_workers)?;
-        Some(first.since + MAX_WAIT_FOR_LONE_WORKER)
-    }
-
     /// Returns the number of workers to start for the ready deliveries, and counts them.
     pub(in crate::consume) fn add_workers(
         &mut self,
@@ -85,7 +59,9 @@ impl Deliveries {
     ) -> usize {
         let tokens = self.rate.as_ref().map_or(usize::MAX, |it| it.tokens(now));
         let wanted = self.handlers + self.ready.len().min(tokens);
-        let missing = wanted.min(self.max_workers()).saturating_sub(self.workers);
+        let missing = wanted
+            .min(self.concurrency.get())
+            .saturating_sub(self.workers);
         if missing == 0 || !may_start() {
             return 0;
         }
@@ -95,7 +71,7 @@ impl Deliveries {
 
     /// Returns whether a worker whose handler has ended is still needed. If not, it must end.
     pub(in crate::consume) fn keep_worker(&mut self) -> bool {
-        let is_needed = self.workers <= self.max_workers().min(self.handlers + self.ready.len());
+        let is_needed = self.workers <= self.handlers + self.ready.len();
         self.workers -= usize::from(!is_needed);
         is_needed
     }
@@ -135,7 +111,6 @@ impl Deliveries {
             received,
             group,
             ticket,
-            is_alone: self.are_instant,
         })
     }
 

@@ -90,8 +90,6 @@ pub(super) struct Deliveries {
     active: usize,
     /// The number of workers, including those that are about to take a delivery.
     workers: usize,
-    /// Whether the recent handlers have neither waited nor taken noticeable time.
-    are_instant: bool,
     /// The number of running handlers.
     handlers: usize,
     /// The number of groups that wait for a settlement before their next handler.
@@ -137,7 +135,6 @@ impl Deliveries {
             decided: VecDeque::new(),
             active: 0,
             workers: 0,
-            are_instant: false,
             handlers: 0,
             settling_groups: 0,
             source_limit: consumer.source_limit,
@@ -188,9 +185,6 @@ impl Deliveries {
         }
         self.held_at_advance = self.held.len();
         self.review_prefetched(now);
-        if self.lone_worker_deadline().is_some_and(|at| at <= now) {
-            self.use_all_workers();
-        }
     }
 
     /// Returns the latest time at which [`advance`](Self::advance) must be called again.
@@ -198,12 +192,7 @@ impl Deliveries {
         let is_limited = |rate: &&TokenBucket| !self.ready.is_empty() && rate.tokens(now) == 0;
         let next_token = self.rate.as_ref().filter(is_limited);
         let next_token = next_token.map(|rate| rate.time_of(1, now));
-        let timers = [
-            next_token,
-            self.breaker.next_timer(),
-            self.review_at,
-            self.lone_worker_deadline(),
-        ];
+        let timers = [next_token, self.breaker.next_timer(), self.review_at];
         timers.into_iter().flatten().min()
     }
 

@@ -20,8 +20,6 @@ impl Deliveries {
         self.handlers -= 1;
         self.active -= 1;
         let is_failure = self.judge(&handled, now);
-        self.are_instant =
-            self.handlers == 0 && !handled.has_waited && self.prefetch.are_handlers_instant();
         let ran = handled.ran;
         let mut settling = handled.into_settling();
         let is_ack = settling.settlement == Settlement::Ack;
@@ -82,7 +80,6 @@ impl Deliveries {
             started,
             settlement,
             ran,
-            ..
         } = handled;
         let is_exempt = started.received.take_exemption();
         let verdict = match settlement {
