@@ -104,6 +104,25 @@ fn reads_times() {
 }
 
 #[test]
+fn the_latest_time_includes_the_whole_unit() {
+    for (text, added_ms) in [
+        ("2026-01-01", 86_399_999),
+        (" 2026-01-01T12+02", 3_599_999),
+        ("2026-01-01 12:30 UTC", 59_999),
+        ("20260101T1230-0500", 59_999),
+        ("2026-01-01t12:30:05z", 999),
+        ("2026-01-01 12:30:05+00", 999),
+        ("2026-01-01T12:30:05.250Z", 0),
+        ("1767225600000", 0),
+        ("2 s ago", 0),
+        ("now", 0),
+    ] {
+        let expected = time_or_ago(text, 10_000).unwrap() + added_ms;
+        assert_eq!(latest_time_or_ago(text, 10_000), Ok(expected), "{text}");
+    }
+}
+
+#[test]
 fn a_secret_with_a_line_end_has_two_forms() {
     assert_eq!(Vec::from_iter(secret_forms("a \r\n")), ["a ", "a \r\n"]);
     assert_eq!(Vec::from_iter(secret_forms("a ")), ["a "]);

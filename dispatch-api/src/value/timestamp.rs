@@ -77,6 +77,30 @@ pub fn time_or_ago(text: &str, now_ms: i64) -> Result<i64, ValueError> {
     })
 }
 
+/// Like [`time_or_ago`], but a date or a time means the last millisecond of its smallest unit.
+///
+/// # Errors
+///
+/// The text is neither a time nor a duration.
+pub fn latest_time_or_ago(text: &str, now_ms: i64) -> Result<i64, ValueError> {
+    let (text, start) = (text.trim(), time_or_ago(text, now_ms)?);
+    if number(text).is_ok() || calendar_time(text).is_err() {
+        return Ok(start);
+    }
+
+    let (_, clock) = text.split_once(['T', 't', ' ']).unwrap_or_default();
+    let clock = clock.split(['Z', 'z', '+', '-', ' ', '[']).next();
+    let digits = clock.unwrap_or_default().matches(char::is_numeric).count();
+    let unit_ms = match digits {
+        0 => 86_400_000,
+        2 => 3_600_000,
+        4 => 60_000,
+        6 => 1_000,
+        _ => 1,
+    };
+    Ok(start + unit_ms - 1)
+}
+
 fn calendar_time(text: &str) -> Result<i64, ValueError> {
     // Exports of BigQuery and Rails put a space before the zone, which ISO 8601 does not allow.
     let text = text

@@ -189,6 +189,9 @@ pub(crate) struct DeadLetter {
     pub(crate) hook: HookSummary,
     /// The sequence number of the hook.
     pub(crate) seq: i64,
+    /// Its tenant was deleted, so only a replay with `to` sends it.
+    #[serde(default)]
+    pub(crate) tenant_deleted: bool,
     pub(crate) dead_lettered_at: i64,
     pub(crate) sink_name: String,
     pub(crate) class: Option<String>,

@@ -13,11 +13,10 @@ use crate::store::report::LimitedBy;
 const THROTTLE_ADVICE: &str = "The destination asked for a delay. If this persists, set the sink's rate_limit, or raise \
      the destination's limit.";
 const BACKOFF_ADVICE: &str =
-    "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
+    "Hooks that failed earlier wait for their next attempt, which you can start now.";
 const DOWN_ADVICE: &str = "Pending hooks are retried automatically; once the cause is fixed, \
-     `resume` retries them without waiting for their backoff.";
-const BLOCKED_ADVICE: &str =
-    "If only some hooks fail, find them with `dispatcher blocked` and abandon them.";
+     you can retry them without waiting for their backoff.";
+const BLOCKED_ADVICE: &str = "If only some hooks fail, list the blocked keys (`dispatcher blocked`) and abandon their hooks.";
 
 /// `total` is the number of all sinks, or `None` to describe one sink without regard to the others.
 pub(super) fn of_sinks(sinks: &[Assessed], total: Option<usize>) -> Vec<Problem> {

@@ -259,8 +259,8 @@ fn the_advice_says_why_a_sink_that_is_down_should_be_resumed() {
     assert_eq!(problem.command.as_deref(), Some("dispatcher resume main"));
     assert_eq!(
         problem.advice,
-        "main: 0: . Pending hooks are retried automatically; once the cause is fixed, `resume` \
-         retries them without waiting for their backoff."
+        "main: 0: . Pending hooks are retried automatically; once the cause is fixed, you can \
+         retry them without waiting for their backoff."
     );
 }
 

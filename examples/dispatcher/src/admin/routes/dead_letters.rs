@@ -40,9 +40,12 @@ pub(super) async fn list_dead_letters(
     };
 
     let mut page = store.list_dead_letters(&filter, cursor, limit).await?;
-    // A destination's response may quote the payload.
-    if !caller.scopes().contains(&Scope::HooksRead) {
-        for entry in &mut page.entries {
+    let routing = store.router().state;
+    for entry in &mut page.entries {
+        let tenant = entry.hook.tenant_id.as_deref().unwrap_or_default();
+        entry.tenant_deleted = routing.has_ended(tenant, entry.seq);
+        // A destination's response may quote the payload.
+        if !caller.scopes().contains(&Scope::HooksRead) {
             entry.response = None;
         }
     }

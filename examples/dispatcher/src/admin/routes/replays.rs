@@ -10,6 +10,7 @@ use crate::admin::extract::{Fields, JsonBody, Path};
 use crate::admin::types::{
     DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, RangeFilter, Replay, ReplayKind,
     ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayToOptions, Replays,
+    resolve_time,
 };
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
@@ -112,6 +113,7 @@ async fn read_directed(
     }
 
     filter.default_to_all_time();
+    let until_begins = resolve_time("until", filter.until.clone(), operator.now())?;
     let mut filter = filter.resolve(operator.now())?;
     if let Some(owner) = operator.live.owner_of_sink(&options.to).await? {
         let tenant = filter.tenant.get_or_insert_with(|| owner.clone());
@@ -133,6 +135,10 @@ async fn read_directed(
         .filter(|name| !routing.is_vacant(name))
     {
         let life = routing.life(&name);
+        // The day or the second of a deletion selects the deleted tenant, and never its successor.
+        if until_begins.is_some_and(|at| !life.has_time(at)) {
+            filter.until = filter.until.min(life.began_after());
+        }
         if !life.is_preceded_by(&filter) {
             filter = Tenant { name, life }.restrict(filter);
         }

@@ -18,6 +18,7 @@ use crate::admin::types::{
     StatusQuery, page_size,
 };
 use crate::http::error::ApiError;
+use crate::status::SinkHealth;
 use crate::store::report::Resume;
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -174,6 +175,30 @@ pub(super) async fn resume_sink(
             .await?
             .unwrap_or(before),
     ))
+}
+
+/// Retry the pending deliveries of a sink now
+///
+/// Ends the backoff of up to 10,000 deliveries, and probes open circuit breakers. It never ends a pause.
+#[utoipa::path(post, path = "/v1/sinks/{name}/retry", tag = "sinks", responses(
+    (status = 200, description = "The sink, before the new attempts finish.", body = SinkStatus),
+    (status = 404, description = "`sink_not_found`.", body = ErrorBody),
+    (status = 409, description = "`sink_paused`.", body = ErrorBody),
+))]
+pub(super) async fn retry_sink(
+    operator: Context,
+    Path(name): Path<String>,
+) -> ApiResult<Json<SinkStatus>> {
+    let sink = find(&operator, &name).await?;
+    if sink.state == SinkHealth::Paused {
+        let message = "the sink is paused, so nothing was retried; resume it instead";
+        return Err(ApiError::conflict("sink_paused").with_message(message));
+    }
+
+    operator.store.backend().retry(&name).await?;
+    operator.probe_everywhere(Resume::of_sink(&name)).await?;
+    tracing::info!(sink = name, "retrying a sink");
+    Ok(Json(sink))
 }
 
 /// Attempt one pending delivery now

@@ -6,8 +6,9 @@ use serde_json::json;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
+use super::DeliveryFilter;
+use super::requests::resolve_range;
 use super::scalars::{self, Time};
-use super::{DeliveryFilter, resolve_time};
 use crate::http::error::ApiError;
 use crate::model::{Filter, ReplayKind, ReplayState};
 
@@ -43,13 +44,8 @@ impl RangeFilter {
     }
 
     pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
-        let since = resolve_time("since", self.since, now)?;
-        let until = resolve_time("until", self.until, now)?;
-        if since.is_none() {
+        if self.since.is_none() {
             return Err(ApiError::field("since", "required for this kind of replay"));
-        }
-        if until.is_some() && until < since {
-            return Err(ApiError::field("until", "is earlier than `since`"));
         }
 
         Ok(Filter {
@@ -58,9 +54,7 @@ impl RangeFilter {
             tenant: self.tenant,
             sink: self.sink,
             event_type: self.event_type,
-            since,
-            until,
-            ..Filter::default()
+            ..resolve_range(self.since, self.until, now)?
         })
     }
 }

@@ -343,7 +343,7 @@ pub struct WhichArgs<More: clap::Args = ()> {
     /// The earliest time of receipt, or of dead-lettering: RFC 3339, a date, or an age such as 2h
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// The latest time
+    /// The latest time; a date includes its whole day
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
     /// The flags of one command. Its public variant of [`Operate`] cannot gain fields.

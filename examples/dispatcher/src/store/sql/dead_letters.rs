@@ -197,6 +197,7 @@ fn decode_letter(db: &impl Storage, row: &Row) -> Result<DeadLetter> {
     Ok(DeadLetter {
         hook: decode_hook(row)?.summary,
         seq: row.get("seq")?,
+        tenant_deleted: false,
         dead_lettered_at: row.get("due")?,
         sink_name: sink_name(db, row)?,
         class: row.get("class")?,

@@ -194,15 +194,20 @@ impl<D: Storage + RouteStore> Queues for D {
             }
         }
         Router::new(self).set_paused(sink, is_paused).await?;
-        if !is_paused {
-            let (current, ids) = (self.sinks().id(sink), self.sinks().ids(sink));
-            let failing = self.recorder().stats().failing();
-            for id in ids
-                .iter()
-                .filter(|id| **id == current || failing.contains(*id))
-            {
-                end_backoffs(self, id, None, MAX_BULK).await?;
-            }
+        match is_paused {
+            true => Ok(()),
+            false => self.retry(sink).await,
+        }
+    }
+
+    async fn retry(&self, sink: &str) -> Result<()> {
+        let (current, ids) = (self.sinks().id(sink), self.sinks().ids(sink));
+        let failing = self.recorder().stats().failing();
+        for id in ids
+            .iter()
+            .filter(|id| **id == current || failing.contains(*id))
+        {
+            end_backoffs(self, id, None, MAX_BULK).await?;
         }
         Ok(())
     }

@@ -256,6 +256,11 @@ async fn a_paused_sink_keeps_its_hooks_over_a_restart_and_one_goes_through_when_
     let sinks = api.until("/v1/sinks", "/sinks/0/waiting", json!(2)).await;
     assert_eq!(sinks["sinks"][0]["state"], "paused");
     assert_eq!(ids(&server, "hooks").len(), 1);
+    let retried = api.post("/v1/sinks/main/retry", Value::Null).await;
+    assert_eq!(
+        (retried.0, &retried.1["error"]),
+        (409, &json!("sink_paused"))
+    );
     let resumed = run(&["resume", "main", "--url", &service.admin]).await;
     assert_eq!(resumed.status, 0, "{}", resumed.stderr);
     until("all arrive", async || ids(&server, "hooks").len() == 3).await;
@@ -409,6 +414,12 @@ async fn a_destructive_request_never_misreads_its_filter() {
             "/v1/replays?since=1900000000",
             json!({"kind": "dlq"}),
             "looks like seconds",
+        ),
+        (
+            Method::DELETE,
+            "/v1/quarantine?since=1h&until=2h",
+            json!({}),
+            "earlier than `since`",
         ),
         (Method::POST, "/v1/dlq", json!({}), "expected a filter"),
         (

@@ -33,6 +33,7 @@ const ROUTES: &str = "
     GET    /v1/sinks/{name}                    metrics:read
     POST   /v1/sinks/{name}/pause              routes:write tenant:*
     POST   /v1/sinks/{name}/resume             routes:write tenant:*
+    POST   /v1/sinks/{name}/retry              routes:write tenant:*
     POST   /v1/sinks/{name}/probe              routes:write tenant:*
     GET    /v1/blocked-keys                    hooks:read
     GET    /v1/hooks                           hooks:read

@@ -1,6 +1,7 @@
 //! A tenant that takes the name of a deleted one.
 
 use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
 
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
@@ -366,6 +367,27 @@ async fn the_reuse_of_a_name_ends_the_replays_of_its_predecessor() {
     }
 }
 
+async fn a_replay_until_the_day_of_a_deletion_sends_only_the_hooks_of_the_predecessor() {
+    let (host, _) = with_a_dead_letter_of_a_deleted_tenant().await;
+    let received_at = host.get("/v1/hooks").await["entries"][0]["received_at"].as_u64();
+    let received_at = UNIX_EPOCH + Duration::from_millis(received_at.unwrap());
+    let time = humantime::format_rfc3339(received_at).to_string();
+    let (day, _) = time.split_once('T').unwrap();
+    host.put_sinks(REUSE_ACME, json!([host.sink("out", "new")]))
+        .await;
+    host.send("acme/shop", "of the successor").await;
+    host.expect("new", &["of the successor"]).await;
+
+    let replay = json!({"to": "main", "tenant": "acme", "until": day});
+    host.call(Method::POST, "/v1/replays", replay, 202).await;
+
+    host.expect("main", &["of the predecessor"]).await;
+    assert_eq!(
+        host.get("/v1/dlq").await["entries"][0]["tenant_deleted"],
+        true
+    );
+}
+
 async fn the_operator_is_not_advised_to_replay_to_the_new_tenant() {
     let (host, _) = with_a_dead_letter_of_a_deleted_tenant().await;
     until_text(&host, "/v1/status", |it| it.contains("replay --to SINK")).await;
@@ -434,5 +456,6 @@ on_both_stores!(
     an_interrupted_erasure_is_completed_without_the_successors_data,
     the_reuse_of_a_name_ends_the_replays_of_its_predecessor,
     a_request_that_spans_the_reuse_is_reported_as_the_deleted_tenants,
+    a_replay_until_the_day_of_a_deletion_sends_only_the_hooks_of_the_predecessor,
     the_operator_is_not_advised_to_replay_to_the_new_tenant,
 );
