@@ -66,6 +66,7 @@ async function addFollowingSource({ user, field, see, row, press, confirm, openV
   await user.type(field('Tenant'), 'acme');
   await user.type(field('Source name'), 'store');
   await user.choose(field('Provider'), 'none');
+  await field('url').waitFor({ state: 'detached' });
   await press('Test');
   await see('The source will use the sinks of acme');
   await press('Add the source');
@@ -84,7 +85,6 @@ async function addSource({ page, user, shop, picture, field, see, row, press, co
   await user.choose(field('Provider'), 'slack');
   await user.type(field('Signing secret'), SECRET);
   await picture('source-form');
-  await user.choose(field('Deliver to'), 'own');
   await user.choose(page.getByLabel('Plugin'), 'log');
   await press('Test');
   await see('umbrella.chat.out: ');

@@ -36,7 +36,15 @@ export function session({ page, user, shop, picture }) {
   async function received(expected, times = 1) {
     while (shop.endpoint.received.filter((request) => request === expected).length < times) await sleep(50);
   }
-  return { page, user, shop, picture, button, field, link, see, row, press, confirm, enter, openView, signIn, received };
+  /** Loads the dashboard anew. */
+  async function visit(hash) {
+    await page.goto('about:blank');
+    await page.goto(`${shop.urls()[1]}/${hash}`);
+    await page.locator('main[aria-busy=false]').waitFor();
+  }
+  const inDialog = (text) => page.locator('dialog', { hasText: text }).waitFor();
+  const steps = { press, confirm, enter, openView, signIn, visit };
+  return { page, user, shop, picture, button, field, link, see, row, inDialog, received, ...steps };
 }
 
 async function recoverFromWrongSecret({ page, user, shop, picture, link, see, row, press, signIn, received }) {
@@ -55,7 +63,7 @@ async function recoverFromWrongSecret({ page, user, shop, picture, link, see, ro
   await shop.correctSecret();
   await press('Release all');
   await press('Verify 3 requests');
-  await row(/quarantine: all done/).waitFor();
+  await row(/quarantine: all tenants, until .* done/).waitFor();
   await received('/orders 4711');
   await see(/^(Healthy|No action needed).*no hooks pending/);
 }
@@ -148,7 +156,7 @@ async function addDestination(tools) {
   await press('Add a sink');
   await user.type(field('name'), 'out');
   await enter('url', `${shop.endpoint.url}/first`);
-  await see('sinks[0].allow_private');
+  await see(/^allow_private: /);
   await user.press(page.getByText('More options'));
   await user.choose(field('allow_private'), 'true');
   await press('Test');

@@ -1,7 +1,7 @@
 // A dispatcher that receives a shop's signed orders, and the HTTP endpoint that it delivers to.
 
 import assert from 'node:assert/strict';
-import { createHmac } from 'node:crypto';
+import { createHmac, randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -11,7 +11,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { serveUnder } from './proxy.mjs';
 
 export const MARKUP = '<img src=x onerror=alert(1)>';
-const SECRET = 'the-secret-of-the-sender';
+export const SECRET = 'the-secret-of-the-sender';
+export const BROKERS = { nats: process.env.NATS_URL, kafka: process.env.KAFKA_BROKERS };
 export const TOKENS = { ops: 'token-for-operations', desk: 'token-for-the-desk', tenant: 'token-for-two-tenants' };
 
 const configuration = ({ folder, endpoint, secret }) => `
@@ -26,6 +27,9 @@ auth.tokens = [
   { token = "${TOKENS.desk}", scopes = ["hooks:read", "tenant:*"] },
   { token = "${TOKENS.tenant}", scopes = ["hooks:read", "metrics:read", "routes:read", "sources:read", "dlq:read", "quarantine:read", "tenant:acme", "tenant:globex"] },
 ]
+
+[managed_sinks]
+allow_endpoints = ["${BROKERS.nats}", "${BROKERS.kafka}", "${endpoint}"]
 
 [store]
 url = "sqlite:${folder}/hooks.db"
@@ -88,8 +92,28 @@ export async function startShop(start, folder, adminPath) {
     return response.json();
   }
 
+  async function until(path, isReached) {
+    for (const deadline = Date.now() + 30_000; ; await sleep(50)) {
+      const response = await api('GET', path);
+      if (isReached(response)) return;
+      assert.ok(Date.now() < deadline, `${path} is still ${JSON.stringify(response)}`);
+    }
+  }
+
+  /** Posts hooks that the endpoint refuses. `sinks` is the number of the tenant's sinks. */
+  async function deadLetters(tenant, count, sinks = 1) {
+    const before = (await api('GET', `dlq?tenant=${tenant}`)).total;
+    for (let sent = 0; sent < count; sent++) await post(randomUUID(), '{}', `${tenant}/shop`);
+    await until(`dlq?tenant=${tenant}`, ({ total }) => total === before + count * sinks);
+  }
+
   return {
     api,
+    until,
+    deadLetters,
+    folder,
+    addTenant: (tenant) => api('PUT', `tenants/${tenant}/sinks`, { sinks: ['orders'] }),
+    forge: (tenant) => fetch(`${server.urls[0]}/webhooks/${tenant ? `${tenant}/` : ''}shop`, { method: 'POST', body: '{}' }),
     endpoint,
     post,
     order: (order, path) => post(order, JSON.stringify({ type: 'order.paid', order, customer: `buyer-${order}` }), path),
@@ -99,9 +123,8 @@ export async function startShop(start, folder, adminPath) {
       server.child.kill('SIGHUP');
       return server.output('configuration reloaded');
     },
-    async outageRecorded() {
-      while (!(await api('GET', 'outages')).entries.length) await sleep(100);
-    },
+    outageRecorded: () => until('outages', ({ entries }) => entries.length),
+    stop: () => server.child.kill('SIGKILL'),
     async restart() {
       server.child.kill('SIGTERM');
       await once(server.child, 'exit');

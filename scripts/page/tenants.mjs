@@ -30,7 +30,7 @@ export async function walkTenants({ page, hooks, admin, token, picture, firstLin
   await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.payed'));
   await page.getByRole('button', { name: 'Release', exact: true }).click();
   await confirm();
-  await page.getByRole('row', { name: /quarantine: id.*done/ }).waitFor();
+  await page.getByRole('row', { name: /quarantine: .*id .*done/ }).waitFor();
 
   await openView('Hooks');
   const filtered = page.getByRole('row', { name: /order\.paid.*filtered/ });

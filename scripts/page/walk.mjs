@@ -7,13 +7,18 @@ import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { chromium } from 'playwright-core';
+import { ACTIONS } from './actions.mjs';
 import { DIAGNOSIS } from './diagnosis.mjs';
+import { showLongNames } from './layout.mjs';
 import { EDGE_CASES, QUESTIONS, session, useScopedTokens } from './questions.mjs';
-import { startShop } from './shop.mjs';
+import { REPAIRS } from './repairs.mjs';
+import { SELECTIONS } from './selections.mjs';
+import { TOKENS, startShop } from './shop.mjs';
 import { walkTenants } from './tenants.mjs';
 import { keyboard, mouse } from './user.mjs';
 
-const { values: options } = parseArgs({ options: { screenshots: { type: 'string' }, assets: { type: 'string' } } });
+const TEXT = { type: 'string' };
+const { values: options } = parseArgs({ options: { screenshots: TEXT, assets: TEXT, only: TEXT } });
 const folder = resolve('target/page');
 const pictures = resolve(options.screenshots ?? folder);
 const program = 'dispatcher';
@@ -150,6 +155,7 @@ secret_access_key = "test"
 
 /** Runs a test in its own browser context. A script error or a violation of the CSP fails it. */
 async function inBrowser(name, width, test) {
+  if (options.only && !name.match(options.only)) return;
   const page = await browser.newPage({ viewport: { width, height: 800 }, timezoneId: 'Europe/Berlin' });
   page.setDefaultTimeout(30_000);
   const errors = [];
@@ -191,6 +197,28 @@ const answer = (steps, input, adminPath) => async ({ name, page, picture }) => {
   for (const step of steps) await step(session({ page, user: input(page), shop, picture }));
 };
 
+/** The latency of a tunnel, during which a view still shows the previous selection. */
+const LATENCY_MS = 150;
+
+const check = (test) => async ({ name, page, picture }) => {
+  const shop = await startShop(start, join(folder, name));
+  await shop.correctSecret();
+  await page.route('**/v1/**', (route) => sleep(LATENCY_MS).then(() => route.fallback()));
+  await page.goto(`${shop.urls()[1]}/#token=${TOKENS.ops}`);
+  await page.locator('nav a').first().waitFor();
+  await test(session({ page, user: mouse(), shop, picture })).finally(shop.stop);
+};
+
+const checks = [
+  ...[...REPAIRS, ...SELECTIONS, ...ACTIONS].map((test) => [test.name, 1280, check(test)]),
+  ['long-desktop', 1280, check(showLongNames)],
+  ['long-phone', 375, check(showLongNames)],
+];
+
+async function runChecks() {
+  while (checks.length) await inBrowser(...checks.shift());
+}
+
 rmSync(folder, { recursive: true, force: true });
 mkdirSync(folder, { recursive: true });
 mkdirSync(pictures, { recursive: true });
@@ -202,6 +230,7 @@ try {
     inBrowser('desktop', 1280, answer([...QUESTIONS, ...EDGE_CASES, ...DIAGNOSIS, useScopedTokens], mouse)),
     inBrowser('phone', 375, answer([...QUESTIONS, ...DIAGNOSIS], keyboard, '/gateway')),
   ]);
+  await Promise.all([runChecks(), runChecks(), runChecks()]);
 } finally {
   started.forEach((child) => child.kill('SIGKILL'));
   await browser.close();

@@ -14,13 +14,13 @@ const MEANINGS = {
   hook_not_found: 'There is no such hook. Delivered hooks are deleted after store.keep.',
   replay_finished: 'This replay has finished.',
   source_exists: 'This tenant already has a source with this name.',
-  sink_not_found: 'This sink no longer exists.',
+  source_has_deliveries: 'The source has pending hooks now. Close this dialog and start again.',
   store_unavailable: 'The store is unavailable. Try again in a moment.',
   too_many_replays: 'Too many replays are unfinished. Cancel one, or wait.',
 };
 
 /** The lists for which a token with several tenants must name one. */
-const PER_TENANT = /^(blocked-keys|dlq\/groups|hooks|lanes|outages|quarantine|rejections|series|sinks|sources)$/;
+const PER_TENANT = /^(blocked-keys|dlq|dlq\/groups|hooks|lanes|outages|quarantine|rejections|series|sinks|sources)$/;
 
 let asking = null;
 
@@ -66,6 +66,8 @@ export async function request(method, path, { query, body, signal, accept = 'app
     const response = await fetch(`${ADMIN_URL}/v1/${path}${search(query)}`, options).catch(() => {
       throw new Error(NO_CONNECTION);
     });
+    const hasWritten = response.ok && method !== 'GET' && !query?.dry_run && path !== 'replays/preview';
+    if (hasWritten) dispatchEvent(new Event('written'));
     if (response.ok) return response;
     if (response.status !== 401) throw await refusal(response);
     const { message } = await response.json().catch(() => ({}));
@@ -89,6 +91,11 @@ export const get = (path, query) => send('GET', path, { query });
 
 /** What the server said last of its sinks; since when there is no connection, and why; whether updates are paused. */
 export const live = { state: null, lost: null, error: null, paused: false };
+
+/** Reads the state once, for a reader who has paused the updates. */
+export async function readState() {
+  if (may('metrics:read')) live.state = await get('sinks', { limit: LIVE_SINKS });
+}
 
 /** The choices for a filter, or nothing if there are too many sinks to list. */
 export function sinkNames() {

@@ -59,7 +59,7 @@ const row = (entry) => ({
 export function abandon(id, sink) {
   const dialog = {
     title: `Abandon the delivery to ${sink}`,
-    text: 'It becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.',
+    text: `The hook ${id} becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.`,
     go: 'Abandon 1 hook',
     danger: true,
     async run() {

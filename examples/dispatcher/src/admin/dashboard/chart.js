@@ -38,17 +38,18 @@ const spanOf = (series) => series.step_ms * series.delivered.length;
 /**
  * The filter for the hooks that an outage affected.
  * @param {Outage} outage
+ * @param {string} [tenant] The selected tenant.
  */
-export const outageFilter = (outage) => ({
+export const outageFilter = (outage, tenant) => ({
   sink: outage.sink,
-  tenant: outage.tenant_id,
+  tenant: outage.tenant_id ?? tenant,
   since: outage.started_at - OUTAGE_LEAD_MS,
   until: outage.ended_at,
 });
 
 /**
  * @param {Series} series
- * @param {Query} [filter] The sink that the series is limited to.
+ * @param {Query} [filter] The sink and the tenant that the series is limited to.
  */
 export const charts = (series, filter = {}) => [
   !filter.sink && chart(series, ['accepted', 'rejected'], filter),
@@ -96,7 +97,7 @@ function chart(series, measures, filter, outages = []) {
     return h('span', null, h('i', { class: `swatch ${measure}` }), total, ` ${LABELS[measure]}`);
   });
   const bars = totals.map((total, index) => total > 0 && bar(index));
-  const markers = outages.map((outage) => marker(outage, series));
+  const markers = outages.map((outage) => marker(outage, series, filter.tenant));
   return h(
     'figure',
     null,
@@ -110,8 +111,9 @@ function chart(series, measures, filter, outages = []) {
  * The table of outages has the same links for the keyboard.
  * @param {Outage} outage
  * @param {Series} series
+ * @param {string} [tenant]
  */
-function marker(outage, series) {
+function marker(outage, series, tenant) {
   const end = outage.ended_at ?? now();
   const from = Math.max(0, (outage.started_at - series.start) / spanOf(series));
   const width = Math.max(MIN_DRAWN_WIDTH, (end - series.start) / spanOf(series) - from);
@@ -122,7 +124,7 @@ function marker(outage, series) {
   const when = `from ${time(outage.started_at).textContent} for ${duration(end - outage.started_at)}`;
   return h(
     'svg:a',
-    { class: `outage ${state}`, href: target('hooks', outageFilter(outage)), tabindex: -1 },
+    { class: `outage ${state}`, href: target('hooks', outageFilter(outage, tenant)), tabindex: -1 },
     h('svg:title', null, `${outage.sink} ${state} ${when}`),
     h('svg:rect', { ...hitBox, class: 'target', height: '100%' }),
     h('svg:rect', { ...box, class: 'band', height: '100%' }),

@@ -1,10 +1,15 @@
-// Dead letters: by sink and error, to replay or discard.
+// Dead letters: by sink and error, to replay or discard, and one by one.
 
 import { may } from './access.js';
 import { get, request, sinkNames } from './api.js';
 import { filters } from './filters.js';
-import { ask, button, count, empty, errorCode, link, number, sentence, table, time } from './parts.js';
+import { ask, button, count, empty, errorCode, h, link, number, sentence, table, time } from './parts.js';
 import { rateField, startReplay } from './replay-dialog.js';
+import { select, selected } from './selection.js';
+
+const PAGE = 50;
+/** The largest page of the API. */
+const MAX_EXAMINED = 1000;
 
 const COLUMNS = {
   Sink: 'name',
@@ -15,40 +20,52 @@ const COLUMNS = {
   Reason: 'rest quiet',
   Actions: 'actions',
 };
+const LETTER_COLUMNS = { 'Dead-lettered': '', Hook: 'id', Source: '', Tenant: '', Sink: '', Error: 'rest' };
+
+const ONLY_TO_TARGET = 'Only "Replay a time range" in Hooks, with a target sink, sends such hooks.';
 
 export function deadLetters(query) {
+  const selection = select(query, 'tenant', 'source_id', 'sink', 'code', 'since', 'until');
   let groups;
+  let page;
   return {
     async load() {
-      ({ groups } = await get('dlq/groups', query));
+      const letters = get('dlq', { ...selection, cursor: query.cursor, limit: PAGE });
+      [{ groups }, page] = await Promise.all([get('dlq/groups', selection), letters]);
     },
     draw() {
-      const rows = groups.map((group) => row(group, query));
+      const bar = filters('dead', selection, {
+        source_id: ['Source'],
+        tenant: ['Tenant'],
+        sink: ['Sink', sinkNames()],
+        code: ['Error'],
+        since: ['Since'],
+        until: ['Until'],
+      });
+      if (!groups.length) return [bar, empty('No dead letters.')];
       return [
-        filters('dead', query, {
-          source_id: ['Source'],
-          tenant: ['Tenant'],
-          sink: ['Sink', sinkNames()],
-          since: ['Since'],
-          until: ['Until'],
-        }),
-        rows.length ? table('Dead letters by sink and error', COLUMNS, rows) : empty('No dead letters.'),
+        bar,
+        table('Dead letters by sink and error', COLUMNS, groups.map((group) => row(group, selection))),
+        h('h2', null, 'Hooks'),
+        table('Dead letters, newest first', LETTER_COLUMNS, page.entries.map(letterRow)),
+        page.next_cursor && link('Older dead letters', 'dead', { ...selection, cursor: page.next_cursor }),
       ];
     },
   };
 }
 
-function row(group, query) {
+function row(group, selection) {
   const { sink, code } = group;
+  const ofGroup = { ...selection, sink, code };
   // Up to the newest that is shown: what dies later is another decision.
-  const filter = { ...query, sink, code, until: group.last_at };
+  const filter = { ...ofGroup, until: group.last_at };
   const what = `${count(group.count, 'dead letter')} to ${sink}`;
   return {
     key: `${sink} ${code}`,
     cells: [
       sink,
       errorCode(group),
-      link(number(group.count), 'hooks', { ...query, since: null, until: null, sink, code, state: 'dead' }),
+      link(number(group.count), 'dead', ofGroup),
       time(group.first_at),
       time(group.last_at),
       sentence(group.reason),
@@ -60,15 +77,37 @@ function row(group, query) {
   };
 }
 
-function replay(filter, { count: total, maybe_stored: maybe }, what) {
+const letterRow = (letter) => ({
+  key: `${letter.id} ${letter.sink_name}`,
+  cells: [
+    time(letter.dead_lettered_at),
+    link(letter.id, 'hook', { id: letter.id }),
+    letter.source_id,
+    [letter.tenant_id ?? '–', letter.tenant_deleted && ' (deleted)'],
+    letter.sink_name,
+    letter.code ?? '–',
+  ],
+});
+
+async function replay(filter, { count: total, maybe_stored: maybe }, what) {
+  const { entries, next_cursor: hasMore } = await get('dlq', { ...filter, limit: MAX_EXAMINED });
+  const skipped = entries.filter((letter) => letter.tenant_deleted).length;
+  const title = `Replay ${what}`;
+  if (skipped >= total) {
+    return ask({ title, text: [selected(filter), `They belong to a deleted tenant. ${ONLY_TO_TARGET}`], close: 'Close' });
+  }
+
+  const some = `${hasMore ? 'At least ' : ''}${number(skipped)} of them`;
   ask({
-    title: `Replay ${what}`,
+    title,
     text: [
+      selected(filter),
       'Requeues them, giving priority to live hooks. Correct the cause first, or they will fail again.',
+      skipped > 0 && `${some} belong to a deleted tenant, and are skipped. ${ONLY_TO_TARGET}`,
       maybe > 0 && `The destination may have ${number(maybe)} of them already.`,
     ],
     fields: rateField(),
-    go: `Send ${count(total, 'hook')}`,
+    go: `Send ${skipped && hasMore ? 'up to ' : ''}${count(total - skipped, 'hook')}`,
     run: ({ rate }) => startReplay({ kind: 'dlq', ...filter, rate }),
   });
 }
@@ -76,7 +115,7 @@ function replay(filter, { count: total, maybe_stored: maybe }, what) {
 function discard(filter, total, what) {
   ask({
     title: `Discard ${what}`,
-    text: 'They can no longer be replayed, and expire like delivered hooks.',
+    text: [selected(filter), 'They can no longer be replayed, and expire like delivered hooks.'],
     go: `Discard ${count(total, 'dead letter')}`,
     danger: true,
     async run(_, progress, signal) {

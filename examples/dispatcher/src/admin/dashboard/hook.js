@@ -1,15 +1,22 @@
 // @ts-check
 // The history of one hook: its request, the sinks that were selected, and each failed attempt.
 
-/** @import { Delivery, Failure, Frame, Hook, Query, Reroute } from './types.js' */
+/** @import { Delivery, Failure, Frame, Hook, Lane, Query, Reroute, Status } from './types.js' */
 
 import { may } from './access.js';
-import { get, now, request } from './api.js';
+import { get, live, now, request } from './api.js';
 import { abandon } from './blocked-keys.js';
 import { curl, readBody, readable } from './body.js';
-import { ask, button, duration, errorCode, facts, h, link, number, showCommand, size, table, time } from './parts.js';
+import { ask, button, duration, errorCode, facts, h, link, number, sentence, showCommand, size, table, time } from './parts.js';
 
 const COLUMNS = { Sink: 'name', State: '', At: '', Attempt: 'number', Took: 'number', Result: 'rest', Actions: 'actions' };
+
+/**
+ * The states of a lane in which no attempt starts.
+ * @type {Record<string, string>}
+ */
+const HOLDS = { paused: 'delivery is paused', down: 'the sink is down', broken: 'the sink cannot be loaded' };
+const DUPLICATE = 'It has an event id, so the source treats it as a duplicate. To deliver it again, use Resend.';
 
 const STATES = {
   delivered: { dot: 'ok delivered', label: 'delivered' },
@@ -39,6 +46,8 @@ export function hook({ id = '' }, { redraw, signal }) {
   let record;
   /** @type {string | null} */
   let body = null;
+  /** @type {Lane[]} */
+  let lanes;
 
   async function toggleBody() {
     body = body === null ? readable(await readBody(pathOf(id))) : null;
@@ -51,19 +60,35 @@ export function hook({ id = '' }, { redraw, signal }) {
     h('a', { href, download: `${id}.body` }).click();
   }
 
-  const copyAsCurl = async () => showCommand('Send this hook again', await curl(record, await readBody(pathOf(id))));
+  const copyAsCurl = async () =>
+    showCommand('The request of this hook', await curl(record, await readBody(pathOf(id))), record.dedupe_key && DUPLICATE);
+
+  /**
+   * Why the sink takes none of this tenant's hooks now, if it does not.
+   * @param {string} sink
+   */
+  function holdAt(sink) {
+    const status = /** @type {Status | null} */ (live.state);
+    // A tenant has a lane only while it has pending hooks.
+    const known = lanes.find((lane) => lane.sink === sink) ?? status?.sinks.find(({ name }) => name === sink);
+    return HOLDS[status?.paused_tenants.includes(record.tenant_id ?? 'default') ? 'paused' : (known?.state ?? '')];
+  }
 
   return {
     lively: true,
     async load() {
-      record = await get(pathOf(id));
+      /** @type {Hook} */
+      const read = await get(pathOf(id));
+      const isPending = may('metrics:read') && read.deliveries.some(({ state }) => state === 'waiting');
+      lanes = isPending ? (await get('lanes', { tenant: read.tenant_id ?? 'default' })).entries : [];
+      record = read;
     },
     draw() {
       const headers = record.headers.map((cells) => ({ cells }));
       const rows = [
         ...(record.earlier_failures ?? []).map((failure) => failureRow(failure, `${failure.sink} (replaced)`)),
         ...(record.reroutes ?? []).map(rerouteRow),
-        ...record.deliveries.flatMap((delivery) => deliveryRows(id, delivery)),
+        ...record.deliveries.flatMap((delivery) => deliveryRows(id, delivery, holdAt(delivery.sink))),
         ...(record.skipped_sinks ?? []).map((sink) => ({ cells: [sink, deliveryState('filtered'), '', '', '', '', ''] })),
       ];
       return [
@@ -111,11 +136,12 @@ function requestFacts(record) {
 /**
  * @param {string} id
  * @param {Delivery} delivery
+ * @param {string} [hold]
  */
-function deliveryRows(id, delivery) {
+function deliveryRows(id, delivery, hold) {
   const { sink, due_at: due, ended_at: ended, took_ms: took, blocked_by: head } = delivery;
   const scheduled = due && due > now() ? `next attempt in ${duration(due - now())}` : 'due now';
-  const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : scheduled;
+  const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : (hold ?? scheduled);
   const cells = [
     sink,
     deliveryState(delivery.state),
@@ -123,7 +149,7 @@ function deliveryRows(id, delivery) {
     number(delivery.attempts),
     took == null ? '–' : `${number(took)} ms`,
     delivery.state === 'delivered' ? ['Acknowledged', delivery.provider_id && `: ${delivery.provider_id}`] : earlier(delivery.delivered_at) ?? '–',
-    [!head && resend(id, delivery), delivery.state === 'waiting' && abandon(id, sink)],
+    [!head && resend(id, delivery, hold), delivery.state === 'waiting' && abandon(id, sink)],
   ];
   return [{ key: sink, cells }, ...delivery.failures.map((failure) => failureRow(failure, ''))];
 }
@@ -166,13 +192,16 @@ const failureRow = (failure, sink) => ({
 /**
  * @param {string} id
  * @param {Delivery} delivery
+ * @param {string} [hold]
  */
-function resend(id, { sink, state }) {
+function resend(id, { sink, state }, hold) {
+  if (state === 'waiting' && hold) return null;
+  const effect = hold ? h('span', null, sentence(`${hold}, so the hook stays pending at first`)) : `Sends this hook to ${sink} now.`;
   const label = state === 'waiting' ? 'Retry now' : 'Resend';
   const dialog = {
     title: `${label}: ${sink}`,
-    text: [`Sends this hook to ${sink} now.`, state === 'delivered' && 'The destination receives a duplicate.'],
-    go: 'Send 1 hook',
+    text: [effect, state === 'delivered' && 'The destination receives a duplicate.'],
+    go: `${hold ? 'Queue' : 'Send'} 1 hook`,
     run: () => request('POST', `${pathOf(id)}/resend`, { body: { sink } }),
   };
   return may('replays:write') && button(label, () => ask(dialog), dialog.title);

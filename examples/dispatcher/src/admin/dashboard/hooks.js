@@ -9,6 +9,7 @@ import { filters } from './filters.js';
 import { deliveryState } from './hook.js';
 import { button, count, empty, h, link, size, table, time } from './parts.js';
 import { replayHooks } from './replay-dialog.js';
+import { select } from './selection.js';
 
 const PAGE = 50;
 /** The server bounds each request. After this many, the user decides whether to continue. */
@@ -38,9 +39,9 @@ export function hooks(query, { redraw, signal }) {
   /** @type {HookPage} */
   let found;
 
-  /** @type {(cursor: string | null | undefined, limit: number) => Promise<HookPage>} */
-  const fetchPage = (cursor, limit) =>
-    get('hooks', { ...filter, ...(inBodies ? { text: q, whole } : { search: q }), cursor, limit });
+  /** @type {(cursor: string | null | undefined, limit: number, isByText?: boolean) => Promise<HookPage>} */
+  const fetchPage = (cursor, limit, isByText = inBodies) =>
+    get('hooks', { ...filter, ...(isByText ? { text: q, whole } : { search: q }), cursor, limit });
 
   async function fillPage() {
     isScanning = true;
@@ -82,10 +83,13 @@ export function hooks(query, { redraw, signal }) {
 
   return {
     async load() {
-      if (found && (inBodies || isScanning || found.scan.examined > MAX_REFRESHED)) return;
-      let page = await fetchPage(filter.cursor, PAGE);
-      if (q && !inBodies && !filter.cursor && !page.entries.length && !page.next_cursor) {
-        inBodies = true;
+      if (found && (isScanning || (inBodies ? within === 'bodies' : found.scan.examined > MAX_REFRESHED))) return;
+      const hasSearchedBodies = inBodies;
+      let page = await fetchPage(filter.cursor, PAGE, within === 'bodies');
+      inBodies = Boolean(q) && (within === 'bodies' || (!filter.cursor && !page.entries.length && !page.next_cursor));
+      if (inBodies && within !== 'bodies') {
+        // Only the search by id is cheap enough to repeat.
+        if (hasSearchedBodies) return;
         page = await fetchPage(null, PAGE);
       }
       found = page;
@@ -94,7 +98,7 @@ export function hooks(query, { redraw, signal }) {
     },
     draw() {
       const { entries, next_cursor: cursor } = found;
-      const replay = !q && may('replays:write') && button('Replay a time range …', () => replayHooks(filter));
+      const replay = !q && may('replays:write') && replayAction(filter);
       const widen = q && Object.keys(filter).length > 0 && link('Search without filters', 'hooks', { q });
       const older = { ...query, cursor, within: inBodies ? 'bodies' : null };
       return [
@@ -109,17 +113,32 @@ export function hooks(query, { redraw, signal }) {
           code: ['Error'],
         }),
         h('div', { class: 'toolbar' }, h('p', { role: 'status' }, progress()), widen || replay),
-        entries.length ? hookTable(entries) : !cursor && notListed(),
+        entries.length ? hookTable(entries) : !cursor && notListed(filter),
         cursor && !isScanning && link('Older hooks', 'hooks', older),
       ];
     },
   };
 }
 
-const notListed = () =>
+/**
+ * The replay of a time range takes only delivered or filtered hooks, and cannot select by error.
+ * @param {Query} filter
+ */
+function replayAction(filter) {
+  const { state, code } = filter;
+  if (state === 'dead' || (code && !state)) {
+    // Dead letters are selected by the time of their failure, so the range does not carry over.
+    return mayOpen('dead') && link('Replay the dead letters', 'dead', select(filter, 'tenant', 'source_id', 'sink', 'code'));
+  }
+  if (code || state === 'waiting' || state === 'discarded') return empty('A replay cannot select by this state or error.');
+  return button('Replay a time range …', () => replayHooks(filter));
+}
+
+/** @param {Query} filter */
+const notListed = (filter) =>
   empty(
     'Delivered hooks are deleted after store.keep. Rejected and quarantined requests are not searched. ',
-    mayOpen('rejected') && link('Show rejected requests', 'rejected'),
+    mayOpen('rejected') && link('Show rejected requests', 'rejected', select(filter, 'tenant', 'source_id')),
   );
 
 /** @param {Hook} hook */

@@ -27,13 +27,14 @@ export function lanes(query) {
     },
     draw: () => [
       filters('lanes', query, { tenant: ['Tenant'], sink: ['Sink', sinkNames()] }),
-      found.total
-        ? table('Tenants with pending hooks, the most urgent first', COLUMNS, found.entries.map(row))
-        : empty('No hooks are pending.'),
+      found.total ? laneTable(found.entries) : empty('No hooks are pending.'),
       found.total > LIMIT && h('p', null, `Showing ${LIMIT} of ${count(found.total, 'row')}. Use the filters.`),
     ],
   };
 }
+
+/** @param {Lane[]} entries */
+export const laneTable = (entries) => table('Tenants with pending hooks, the most urgent first', COLUMNS, entries.map(row));
 
 /** @param {Lane} lane */
 function row({ sink, tenant_id: tenant, state, lagging, oldest_due_ms: oldest, next_try_at: probe, last_error: error }) {

@@ -2,13 +2,13 @@
 
 import { caller, may, mayOpen, ownTenant, scopeOf, session, signInFromLink } from './access.js';
 import { activity } from './activity.js';
-import { follow, get, live, unfollow } from './api.js';
+import { follow, get, live, readState, unfollow } from './api.js';
 import { blockedKeys } from './blocked-keys.js';
 import { deadLetters } from './dead-letters.js';
 import { hook } from './hook.js';
 import { hooks } from './hooks.js';
 import { lanes } from './lanes.js';
-import { ask, button, count, draw, duration, empty, h, number, time, url } from './parts.js';
+import { ask, button, count, draw, duration, empty, h, navigate, number, prose, time, url } from './parts.js';
 import { rejected } from './quarantine.js';
 import { replays } from './replays.js';
 import { sinks } from './sinks.js';
@@ -47,6 +47,7 @@ const $ = (selector) => document.querySelector(selector);
 const main = $('main');
 let view = null;
 let opening = null;
+let hasWritten = false;
 
 const tabs = () => Object.keys(NAMES).filter(mayOpen);
 const forbidden = (name) => ({ draw: () => empty(`This view requires a token with the scope ${scopeOf(name)}.`) });
@@ -57,7 +58,7 @@ function route() {
   return { name, query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
-/** Opens the view of the URL. What stood there stays until the new one has its data. */
+/** Opens the view of the URL. What stood there stays, with its buttons disabled, until the new one has its data. */
 async function open() {
   document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
   const { name, query } = route();
@@ -65,9 +66,10 @@ async function open() {
   opening?.abort();
   const { signal } = (opening = new AbortController());
   const next = mayOpen(name) ? VIEWS[name](query, { redraw, signal }) : forbidden(name);
-  next.name = name;
+  Object.assign(next, { name, cursor: query.cursor });
   $('#search input').value = query.q ?? '';
   main.ariaBusy = 'true';
+  lockButtons();
   await load(next);
   if (signal.aborted) return;
   main.ariaBusy = 'false';
@@ -75,11 +77,18 @@ async function open() {
     main.replaceChildren();
     // An open list of problems would push the new view off the screen.
     $('#first details')?.removeAttribute('open');
-    scrollTo(0, 0);
     if (document.activeElement !== $('#search input')) main.focus({ preventScroll: true });
   }
+  const isSamePage = view?.name === name && view.cursor === next.cursor;
   view = next;
   redraw();
+  scrollTo(0, history.state?.scrollY ?? (isSamePage ? scrollY : 0));
+}
+
+/** A view that is being replaced would act on its own selection, and not on the one in the filters. */
+function lockButtons() {
+  if (main.ariaBusy !== 'true') return;
+  for (const node of main.querySelectorAll('button:not(.hidden)')) node.disabled = true;
 }
 
 async function load(next) {
@@ -95,19 +104,23 @@ async function load(next) {
   next.loadedAt = Date.now();
 }
 
-/** Loads the view again: each second if it is lively. */
+/** Loads the view again: each second if it is lively, and after the reader's own change even if updates are paused. */
 async function refresh() {
-  if (!view?.load || view.loading || live.lost || live.paused || document.hidden) return;
-  if (!view.lively && Date.now() - view.loadedAt < REFRESH_MS) return;
-  await load(view);
+  if (!view?.load || view.loading || live.lost || document.hidden) return;
+  const isDue = !live.paused && (view.lively || Date.now() - view.loadedAt >= REFRESH_MS);
+  if (!isDue && !hasWritten) return;
+  hasWritten = false;
+  await Promise.all([load(view), live.paused && readState()]);
   redraw();
 }
 
 function redraw() {
   drawFirstLine();
   if (!view) return;
-  const error = view.error && !live.lost && h('p', { class: 'bad error', role: 'alert' }, view.error);
+  // It is there without an error too, so that the nodes below it are kept.
+  const error = h('div', { role: 'alert' }, view.error && !live.lost && h('p', { class: 'bad error' }, prose(view.error)));
   draw(main, error, view.drawable ? view.draw() : h('p', null, button('Back', () => history.back())));
+  lockButtons();
   const { dead_letters: dead, quarantined } = live.state ?? {};
   const badges = { dead: dead > 0 && number(dead), rejected: quarantined > 0 && `${number(quarantined)} quarantined` };
   const tab = (name) =>
@@ -162,10 +175,10 @@ function drawFirstLine() {
   const dot = (level) => h('i', { class: `dot ${level}` });
   const since = paused && state && ['At ', time(state.at), ': '];
   const more = others.map(({ key, level, say, todo }) =>
-    h('li', { 'data-key': key }, h('details', null, h('summary', null, h('p', null, dot(level), say)), h('p', null, todo))),
+    h('li', { 'data-key': key }, h('details', null, h('summary', null, h('p', null, dot(level), prose(say))), h('p', null, todo))),
   );
   const problems = found.filter(needsAction).length;
-  const line = h('p', { class: 'say' }, dot(first.level), since, first.say);
+  const line = h('p', { class: 'say' }, dot(first.level), since, prose(first.say));
   const total = problems ? count(problems, 'problem') : count(others.length, 'note');
   const details = h(
     'details',
@@ -196,9 +209,8 @@ $('#search').onsubmit = (event) => {
   event.preventDefault();
   const { name, query } = route();
   const q = $('#search input').value.trim();
-  const target = url('hooks', { ...(name === 'hooks' && query), q, cursor: null, within: null, whole: null });
-  if (target === location.hash) open();
-  else location.hash = target;
+  const kept = name === 'hooks' ? query : { tenant: query.tenant };
+  navigate(url('hooks', { ...kept, q, cursor: null, within: null, whole: null }));
 };
 
 async function start() {
@@ -220,8 +232,10 @@ async function start() {
 addEventListener('unhandledrejection', ({ reason }) => {
   ask({ title: 'Request failed', text: reason.message, close: 'Close' });
 });
-// A dialog may have changed what the view shows.
-document.addEventListener('close', () => view && (view.loadedAt = 0), true);
+addEventListener('written', () => (hasWritten = true));
+// The browser would restore the position before the view has its data.
+history.scrollRestoration = 'manual';
+document.addEventListener('click', ({ target }) => target.closest('a') && history.replaceState({ scrollY }, ''), true);
 document.addEventListener('visibilitychange', () => {
   if (document.hidden) unfollow();
   else if (!live.paused) follow(redraw);

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!("replay-dialog.js", SCRIPT),
     file!("replays.js", SCRIPT),
     file!("schema-form.js", SCRIPT),
+    file!("selection.js", SCRIPT),
     file!("sink-editor.js", SCRIPT),
     file!("sinks.js", SCRIPT),
     file!("source-editor.js", SCRIPT),
@@ -45,6 +46,8 @@ const FILES: &[(&str, &str, &str)] = &[
     file!("status.js", SCRIPT),
     file!("tenant-health.js", SCRIPT),
     file!("tenants.js", SCRIPT),
+    file!("times.js", SCRIPT),
+    file!("verification.js", SCRIPT),
 ];
 
 /// Scripts, styles and data of this host alone.

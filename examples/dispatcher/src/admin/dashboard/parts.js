@@ -27,8 +27,7 @@ export function h(tag, props, ...children) {
 
 /**
  * Makes `parent` hold these nodes and changes only what differs, so that focus, selection and scroll
- * positions stay. A node with `data-key` is found again wherever it stood, and kept as it is if the
- * new one has `data-same`.
+ * positions stay. A node with `data-key` is found again wherever it stood.
  */
 export function draw(parent, ...nodes) {
   const focused = document.activeElement;
@@ -49,7 +48,7 @@ function fill(parent, fresh) {
     }
     if (old === at) at = at.nextSibling;
     else parent.insertBefore(old, at);
-    if (!next.dataset?.same) update(old, next);
+    update(old, next);
   }
   while (at) {
     const gone = at;
@@ -122,7 +121,7 @@ export const sum = (values) => values.reduce((total, value) => total + value, 0)
 
 /** With a capital letter and a full stop. */
 export const sentence = (text) =>
-  (/^https?:/.test(text) ? text : text[0].toUpperCase() + text.slice(1)) + (/[.!?]$/.test(text) ? '' : '.');
+  prose((/^https?:/.test(text) ? text : text[0].toUpperCase() + text.slice(1)) + (/[.!?]$/.test(text) ? '' : '.'));
 
 const given = (values) => Object.entries(values).filter(([, value]) => value != null && value !== '');
 
@@ -135,7 +134,38 @@ export const url = (view, query) => `#${view}${search(query)}`;
 /** Plain text if the token cannot open the view. */
 export const link = (text, view, query) => (mayOpen(view) ? h('a', { href: url(view, query) }, text) : text);
 
-export const button = (text, onclick, label) => h('button', { onclick, 'aria-label': label }, text);
+/** Opens a view at once, so that the rest of the current click cannot act on the previous one. */
+export function navigate(target, { replace = false } = {}) {
+  history[replace || target === location.hash ? 'replaceState' : 'pushState'](null, '', target);
+  dispatchEvent(new Event('hashchange'));
+}
+
+const working = new WeakSet();
+
+/** A button that ignores further clicks until its action has finished, or opened its dialog. */
+export function button(text, action, label) {
+  async function onclick({ currentTarget: node }) {
+    if (working.has(node)) return;
+    working.add(node);
+    try {
+      await action();
+    } finally {
+      working.delete(node);
+    }
+  }
+  return h('button', { onclick, 'aria-label': label }, text);
+}
+
+/** A text of the server, whose backticks mark code. */
+export const prose = (text) => text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h('code', null, part) : part));
+
+let lastId = 0;
+
+/** A control of a form, with its label and its help. */
+export function field(label, input, help) {
+  input.id = `field-${++lastId}`;
+  return h('div', { class: 'field' }, h('label', { for: input.id }, label), input, help && h('small', null, help));
+}
 
 export const empty = (...text) => h('p', { class: 'quiet' }, text);
 
@@ -149,8 +179,11 @@ export function facts(all) {
 /** The attributes of an input for the name of a tenant or source. */
 export const NAME_INPUT = { required: true, pattern: '[\\w\\-]{1,64}', title: '1 to 64 letters, digits, _ or -' };
 
+/** A longer text may wrap if its table needs the room. */
+const MAX_UNBROKEN = 20;
+
 /**
- * A table of rows `{ key, is, cells }`, or `{ key, same: true }` for one that stays as it is drawn.
+ * A table of rows `{ key, is, cells }`.
  * `columns` has the class of each column by its heading. A row with `note` has one cell for all columns.
  */
 export function table(caption, columns, rows) {
@@ -158,12 +191,15 @@ export function table(caption, columns, rows) {
   const cell = (content, at) => {
     const none = content === '0' || content === '–' || content === '';
     const props = { class: `${columns[names[at]]}${none ? ' none' : ''}`, 'data-name': names[at] };
-    return at || none ? h('td', props, content) : h('th', { scope: 'row', ...props }, content);
+    const node = at || none ? h('td', props, content) : h('th', { scope: 'row', ...props }, content);
+    node.classList.toggle('long', node.textContent.length > MAX_UNBROKEN);
+    if (node.matches('.text.long')) node.title = node.textContent;
+    return node;
   };
   const headings = names.map((name) => h('th', { scope: 'col', class: columns[name] }, name));
-  const body = rows.map(({ key, is, same, cells, note }) => {
-    const content = note ? h('td', { colspan: names.length }, note) : cells?.map(cell);
-    return h('tr', { 'data-key': key, 'data-same': same, class: is }, content);
+  const body = rows.map(({ key, is, cells, note }) => {
+    const content = note ? h('td', { colspan: names.length }, note) : cells.map(cell);
+    return h('tr', { 'data-key': key, class: is }, content);
   });
   return h(
     'table',
@@ -272,12 +308,12 @@ export function ask({ title, text, fields, go, run, preview, close = 'Cancel', d
       // An edit in the meantime has made the preview obsolete.
       if (step === submitted) enter(next);
     } catch (error) {
-      progress(h('p', { class: 'bad error' }, error.message));
+      progress(h('p', { class: 'bad error' }, prose(error.message)));
     }
     start.disabled = false;
     (step.danger ? leave : start).focus();
   };
-  const paragraphs = [text ?? []].flat().map((part) => part && h('p', null, part));
+  const paragraphs = [text ?? []].flat().map((part) => part && h('p', null, typeof part === 'string' ? prose(part) : part));
   const leave = close && h('button', { type: 'button', autofocus: danger, onclick: () => dialog.close() }, close);
   const form = h(
     'form',
@@ -298,9 +334,9 @@ export function ask({ title, text, fields, go, run, preview, close = 'Cancel', d
 }
 
 /** Shows a shell command, and copies it where the browser allows that. */
-export async function showCommand(title, command) {
+export async function showCommand(title, command, note) {
   const copied = navigator.clipboard?.writeText(command).then(() => 'Copied to the clipboard.');
-  ask({ title, text: await copied?.catch(() => null), fields: h('pre', { tabindex: 0 }, command), close: 'Close' });
+  ask({ title, text: [note, await copied?.catch(() => null)], fields: h('pre', { tabindex: 0 }, command), close: 'Close' });
 }
 
 const CLASSES = {
@@ -318,7 +354,7 @@ const OUTCOMES = {
 /** An error code, which opens its words: what to do, and whether the destination may have the hook. */
 export function errorCode({ code, reason, class: kind, outcome, since = null, at, hook = null }) {
   const text = [
-    sentence(reason),
+    h('span', null, sentence(reason)),
     CLASSES[kind],
     OUTCOMES[outcome],
     since && h('span', null, 'Since ', time(since), ', last at ', time(at), '.'),

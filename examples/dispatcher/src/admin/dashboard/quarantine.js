@@ -4,20 +4,22 @@
 /** @import { Page, Quarantined, Query, Rejections } from './types.js' */
 
 import { may } from './access.js';
-import { get, now, send } from './api.js';
+import { get, send } from './api.js';
 import { readBody, readable } from './body.js';
 import { filters } from './filters.js';
 import { ask, button, count, empty, h, link, number, size, table, time } from './parts.js';
 import { rejectionList } from './rejections.js';
 import { countReplay, startReplay } from './replay-dialog.js';
+import { select, selected } from './selection.js';
+import { ownerOf } from './source-editor.js';
 
 const PAGE = 50;
 const QUARANTINE_COLUMNS = { Received: '', Source: '', Tenant: '', Size: 'number', Reason: 'rest', Actions: 'actions' };
 
 /** @param {Query} query */
 export function rejected(query) {
-  const { source_id, tenant, since, cursor } = query;
-  const filter = { source_id, tenant, since };
+  const filter = select(query, 'tenant', 'source_id', 'since');
+  const { tenant, since, cursor } = query;
   /** @type {Page<Rejections> | false} */
   let rejections;
   /** @type {Page<Quarantined> | false} */
@@ -32,7 +34,7 @@ export function rejected(query) {
     draw: () => [
       filters('rejected', query, { since: ['Since'], source_id: ['Source'], tenant: ['Tenant'] }),
       rejections && h('section', null, rejectionList(rejections.entries, filter)),
-      quarantined && h('section', null, quarantineList(quarantined, filter)),
+      quarantined && h('section', null, quarantineList(quarantined, filter, !cursor)),
     ],
   };
 }
@@ -40,8 +42,9 @@ export function rejected(query) {
 /**
  * @param {Page<Quarantined>} page
  * @param {Query} filter
+ * @param {boolean} isFirstPage
  */
-function quarantineList({ entries, next_cursor: cursor }, filter) {
+function quarantineList({ entries, next_cursor: cursor }, filter, isFirstPage) {
   const heading = h('h2', null, 'Quarantine');
   const older = cursor && link('Older requests', 'rejected', { ...filter, cursor });
   if (!entries.length) return [heading, empty('No quarantined requests.'), older];
@@ -53,22 +56,39 @@ function quarantineList({ entries, next_cursor: cursor }, filter) {
       entry.tenant_id ?? '–',
       size(entry.size),
       entry.reason,
-      [button('Show body', () => showBody(entry.id)), actions({ id: entry.id }, '')],
+      [button('Show body', () => showBody(entry.id)), actions({ tenant: entry.tenant_id ?? undefined, id: entry.id }, '', 1)],
     ],
   }));
-  const advice = h('p', null, 'If a secret is wrong, correct it and reload the configuration. Then release the requests.');
+
+  // Up to the newest that is shown: what arrives later is another decision.
+  const all = { ...filter, until: String(Math.max(...entries.map((entry) => entry.received_at))) };
+  const buttons = isFirstPage && actions(all, ' all', cursor ? undefined : entries.length);
   return [
     heading,
-    h('div', { class: 'toolbar' }, advice, h('div', { class: 'buttons' }, actions(filter, ' all'))),
+    h('div', { class: 'toolbar' }, advice(entries, filter), h('div', { class: 'buttons' }, buttons)),
     table('Quarantined requests, newest first', QUARANTINE_COLUMNS, rows),
     older,
   ];
 }
 
-/** @type {(filter: Query, suffix: string) => unknown[]} */
-const actions = (filter, suffix) => [
+/**
+ * Says where the secrets of the listed sources are.
+ * @param {Quarantined[]} entries
+ * @param {Query} filter
+ */
+function advice(entries, { tenant }) {
+  const ids = [...new Set(entries.map((entry) => entry.source_id))];
+  const managed = ids.filter(ownerOf);
+  const edit = link('edit the source', 'sources', { tenant, search: managed.length === 1 ? managed[0] : null });
+  const inFile = 'correct it in the configuration file and reload. A secret in an environment variable needs a restart';
+  const remedy = managed.length === ids.length ? edit : managed.length ? [edit, ' or, if the file defines it, ', inFile] : inFile;
+  return h('p', null, 'If a secret is wrong, ', remedy, '. Then release the requests.');
+}
+
+/** @type {(filter: Query, suffix: string, listed?: number) => unknown[]} `listed` is absent if there are further pages. */
+const actions = (filter, suffix, listed) => [
   may('quarantine:write', 'replays:write') && button(`Release${suffix}`, () => release(filter)),
-  may('quarantine:write') && button(`Delete${suffix}`, () => remove(filter)),
+  may('quarantine:write') && button(`Delete${suffix}`, () => remove(filter, listed)),
 ];
 
 /** @param {string} id */
@@ -82,30 +102,31 @@ async function release(filter) {
   const replay = { kind: 'quarantine', ...filter };
   ask({
     title: 'Release quarantined requests',
-    text: 'Verifies them with the current secrets and delivers those that pass. The others stay in quarantine.',
+    text: [selected(filter), 'Verifies them with the current secrets and delivers those that pass. The others stay in quarantine.'],
     go: `Verify ${count(await countReplay(replay), 'request')}`,
     run: () => startReplay(replay),
   });
 }
 
-/** @param {Query} filter */
-async function remove(filter) {
-  // Requests that arrive while the dialog is open are kept.
-  const query = { ...filter, until: String(now()) };
-  let what = filter.id ? '1 request' : 'all matching requests';
-  if (may('replays:write')) what = count(await countReplay({ kind: 'quarantine', ...query }), 'request');
+/**
+ * @param {Query} query
+ * @param {number} [listed]
+ */
+async function remove(query, listed) {
+  const total = may('replays:write') ? await countReplay({ kind: 'quarantine', ...query }) : listed;
+  const what = total === undefined ? `more than ${PAGE} requests` : count(total, 'request');
   ask({
     title: 'Delete quarantined requests',
-    text: 'They cannot be recovered, and their senders will not retry them.',
+    text: [selected(query), 'They cannot be recovered, and their senders will not retry them.'],
     go: `Delete ${what}`,
     danger: true,
     async run(_, progress, signal) {
-      let total = 0;
+      let done = 0;
       for (;;) {
         const { deleted } = await send('DELETE', 'quarantine', { query, signal });
         if (!deleted) return;
-        total += deleted;
-        progress(`${number(total)} deleted`);
+        done += deleted;
+        progress(`${number(done)} deleted`);
       }
     },
   });

@@ -3,10 +3,10 @@
 
 /** @import { Query, Rejections, RejectionSample } from './types.js' */
 
-import { ask, button, duration, empty, facts, h, number, table, time } from './parts.js';
+import { ask, button, duration, empty, facts, h, number, prose, table, time } from './parts.js';
 
 const COLUMNS = {
-  Source: 'name text',
+  Source: 'name',
   Tenant: 'labelled',
   Reason: '',
   Response: 'labelled',
@@ -41,7 +41,7 @@ function row(entry) {
       entry.quarantined ? 'quarantined' : String(entry.status),
       number(entry.count),
       time(entry.last_at),
-      entry.advice,
+      prose(entry.advice),
       button('Details', () => showDetails(title, entry), `Details: ${title}`),
     ],
   };

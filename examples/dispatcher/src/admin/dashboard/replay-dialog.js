@@ -5,8 +5,10 @@
 
 import { mayOpen } from './access.js';
 import { request, send } from './api.js';
-import { formValues, timeInput } from './filters.js';
-import { ask, count, duration, h, url } from './parts.js';
+import { formValues } from './filters.js';
+import { ask, count, duration, h, navigate, url } from './parts.js';
+import { select, selected } from './selection.js';
+import { timeInput } from './times.js';
 
 /** The server stops counting after a few seconds, so a larger total may be a lower bound. */
 const MAX_EXACT_TOTAL = 10_000;
@@ -30,7 +32,7 @@ export const countReplay = async (values) => (await send('POST', 'replays/previe
 /** @param {Query} values */
 export async function startReplay(values) {
   await request('POST', 'replays', { body: replayBody(values) });
-  if (mayOpen('replays')) location.hash = url('replays');
+  if (mayOpen('replays')) navigate(url('replays', { tenant: values.tenant }));
 }
 
 /**
@@ -72,8 +74,10 @@ export function replayHooks(filter) {
       if (!total) throw new Error(values.to ? 'No hook matches.' : `No ${values.kind} hook matches.`);
       const bound = total < MAX_EXACT_TOTAL ? '' : 'at least ';
       const what = bound + count(total, values.kind === 'delivered' ? 'message' : 'hook');
+      const takes = duration((total / Number(values.rate)) * 1000);
+      const selection = select(values, ...Object.keys(labels), 'since', 'until');
       return {
-        text: `Replaying ${what}${values.to ? ` to ${values.to}` : ''} takes about ${duration((total / Number(values.rate)) * 1000)}.`,
+        text: [`Replaying ${what}${values.to ? ` to ${values.to}` : ''} takes about ${takes}. `, selected(selection)],
         go: `Replay ${what}`,
         run: () => startReplay(values),
       };

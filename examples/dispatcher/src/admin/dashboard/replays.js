@@ -2,7 +2,9 @@
 
 import { may } from './access.js';
 import { get, request } from './api.js';
-import { ask, button, count, empty, h, link, number, table, time } from './parts.js';
+import { filters } from './filters.js';
+import { ask, button, count, empty, h, link, number, prose, table, time } from './parts.js';
+import { describe, select, selected } from './selection.js';
 
 const COLUMNS = {
   Started: '',
@@ -29,11 +31,11 @@ const SKIPPED = {
   filtered: `The current filters do not select the skipped hooks. ${DELETED}`,
 };
 
-export function replays() {
+export function replays({ tenant }) {
   let jobs;
 
   async function load() {
-    ({ replays: jobs } = await get('replays'));
+    jobs = (await get('replays')).replays.filter(({ filter }) => !tenant || filter.tenant === tenant);
   }
 
   const change = (id, state) => request('PATCH', `replays/${id}`, { body: { state } });
@@ -44,7 +46,7 @@ export function replays() {
     const resume = () =>
       ask({
         title: 'Resume the replay',
-        text: `Sends the remaining ${hooks}.`,
+        text: [selected(filter), `Sends the remaining ${hooks}.`],
         go: `Send ${hooks}`,
         run,
       });
@@ -55,18 +57,18 @@ export function replays() {
         time(job.created_at),
         [
           job.to ? `hooks to ${job.to}: ` : `${KINDS[job.kind]}: `,
-          words(filter),
+          describe(filter),
           job.skipped > 0 && h('div', { class: 'warn error' }, SKIPPED[job.to ? 'to' : job.kind]),
           job.expired > 0 && h('div', { class: 'bad error' }, `${number(job.expired)} expired before their turn, and were not sent.`),
-          job.waiting && h('div', { class: 'warn error' }, `Waiting: ${job.waiting}.`),
-          error && h('div', { class: 'bad error' }, error),
+          job.waiting && h('div', { class: 'warn error' }, prose(`Waiting: ${job.waiting}.`)),
+          error && h('div', { class: 'bad error' }, prose(error)),
         ],
         state,
         job.finished_at ? number(moved) : `${number(moved)} of ${number(total)}`,
         h('progress', bar),
         number(job.skipped),
         number(job.delivered),
-        job.dead ? link(number(job.dead), 'dead', { sink: job.to ?? filter.sink }) : '0',
+        job.dead ? link(number(job.dead), 'dead', { ...select(filter, 'tenant', 'source_id'), sink: job.to ?? filter.sink, since: job.created_at }) : '0',
         `${number(job.rate)}/s`,
         may('replays:write') && [
           state === 'running' && button('Pause', () => change(id, 'paused')),
@@ -80,16 +82,11 @@ export function replays() {
   return {
     lively: true,
     load,
-    draw: () =>
+    draw: () => [
+      filters('replays', { tenant }, { tenant: ['Tenant'] }),
       jobs.length
         ? table('Replays, newest first', COLUMNS, jobs.map(row))
-        : empty('No replays yet. Start one from the ', link('dead letters', 'dead'), ' or the ', link('hooks', 'hooks'), '.'),
+        : empty('No replays yet. Start one from the ', link('dead letters', 'dead', { tenant }), ' or the ', link('hooks', 'hooks', { tenant }), '.'),
+    ],
   };
-}
-
-/** sink acme, code QueueDoesNotExist, until 12:03:11 */
-function words(filter) {
-  const word = ([name, value]) => [name, ' ', name === 'since' || name === 'until' ? time(value) : value];
-  const words = Object.entries(filter).map(word);
-  return words.length ? words.map((word, at) => [at > 0 && ', ', word]) : 'all';
 }

@@ -3,7 +3,7 @@
 
 /** @import { Schema } from './types.js' */
 
-import { h } from './parts.js';
+import { h, prose } from './parts.js';
 
 /** @typedef {Record<string, unknown>} Values */
 /** @typedef {{ node: HTMLElement, read: () => unknown }} Field `read` returns undefined for an empty field. */
@@ -90,7 +90,6 @@ function field(name, schema, value, isRequired) {
 
   // An empty field keeps a stored secret, so removing one is a separate choice.
   const drop = h('input', { type: 'checkbox', onchange: () => (input.disabled = drop.checked) });
-  const help = (schema.description ?? '').split('`').map((part, index) => (index % 2 ? h('code', null, part) : part));
   return {
     node: h(
       'div',
@@ -98,7 +97,7 @@ function field(name, schema, value, isRequired) {
       h('label', { for: input.id }, name),
       input,
       isSecret && !isRequired && h('label', { class: 'check' }, drop, `Remove ${name}`),
-      h('small', { id: `help-${name}` }, help, ' ', hint),
+      h('small', { id: `help-${name}` }, prose(schema.description ?? ''), ' ', hint),
     ),
     read() {
       if (input.disabled) return undefined;

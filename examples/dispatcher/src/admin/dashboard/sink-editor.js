@@ -1,11 +1,11 @@
 // @ts-check
 // Adds, edits and removes a tenant's sinks. A dry run precedes every change.
 
-/** @import { BacklogMove, Change, Plugin, Schema, SinkDefinition, SinkEntry, Tenant } from './types.js' */
+/** @import { BacklogMove, Change, Plugin, Schema, SinkDefinition, SinkEntry, Status, Tenant } from './types.js' */
 
 import { may } from './access.js';
-import { get, send } from './api.js';
-import { ask, count, h } from './parts.js';
+import { get, live, send } from './api.js';
+import { ask, count, h, prose } from './parts.js';
 import { isRedacted, schemaForm } from './schema-form.js';
 
 /** @type {Plugin} */
@@ -24,7 +24,7 @@ const HOST_OPTIONS = {
   rate_limit: { description: 'The limit on deliveries per second.', examples: [{ rate: 50 }] },
 };
 
-const KEEPS_SECRETS =
+export const KEEPS_SECRETS =
   'Stored secrets are kept if only filter, ordered, ordering_key, concurrency or rate_limit changes. ' +
   'For any other change, enter them again.';
 
@@ -89,7 +89,7 @@ async function saveSinks(tenant, sinks, preview) {
 }
 
 /** @type {(level: string, ...text: unknown[]) => unknown} */
-const line = (level, ...text) => h('p', null, h('i', { class: `dot ${level}` }), text);
+const line = (level, ...text) => h('p', null, h('i', { class: `dot ${level}` }), prose(text.filter(Boolean).join('')));
 
 /** @param {string[]} [warnings] */
 export const warningLines = (warnings = []) => warnings.map((warning) => line('warn', warning));
@@ -122,6 +122,35 @@ function report({ checks, warnings, moves }) {
     warningLines(warnings),
     moves && (moves.length ? moves.map(moveLines) : line('info', 'No pending hooks are affected.')),
   ];
+}
+
+/**
+ * Says which pauses outlast a change.
+ * @param {string} tenant
+ * @param {Change} change
+ */
+export async function pauseLines(tenant, { checks, moves = [] }) {
+  if (!may('metrics:read')) return [];
+  /** @type {Status[]} */
+  const [own, all] = [await get('sinks', { tenant }), live.state];
+  if (own.paused_tenants.includes(tenant)) return [line('info', `The tenant ${tenant} is paused, and stays so until you resume it.`)];
+
+  const names = [...checks.map(({ sink }) => sink), ...moves.map(({ from }) => from)];
+  const paused = [...own.sinks, ...(all?.sinks ?? [])].filter(({ name, state }) => state === 'paused' && names.includes(name));
+  const distinct = [...new Set(paused.map(({ name }) => name))];
+  return distinct.map((name) => line('info', `${name} is paused. Its hooks stay pending, also after a swap, until you resume delivery.`));
+}
+
+/**
+ * Rewords an error of the API for the form that shows the sink with this index.
+ * @param {Error} error
+ * @param {number} index
+ */
+export function inFormTerms(error, index) {
+  error.message = error.message
+    .replace(/sinks\[(\d+)\](\.|: )/g, (_, at) => (Number(at) === index ? '' : `sink ${Number(at) + 1}: `))
+    .replace(/contains "REDACTED"[^)]*\)/g, 'Enter this secret again, because another setting has changed.');
+  return error;
 }
 
 /**
@@ -195,9 +224,12 @@ export async function editSink(tenant, index = tenant.sinks?.length ?? 0) {
     go: 'Test',
     async preview() {
       const changed = sinks.toSpliced(index, 1, picker.read());
-      const change = await putSinks(tenant, changed, { dry_run: true });
-      const run = () => saveSinks(tenant, changed, change);
-      return { ...confirmation(change, current ? 'Save' : 'Add', 'the sink'), run };
+      const change = await putSinks(tenant, changed, { dry_run: true }).catch((error) => {
+        throw inFormTerms(error, index);
+      });
+      const step = confirmation(change, current ? 'Save' : 'Add', 'the sink');
+      const text = [step.text, await pauseLines(tenant.tenant, change)];
+      return { ...step, text, run: () => saveSinks(tenant, changed, change) };
     },
   });
 }

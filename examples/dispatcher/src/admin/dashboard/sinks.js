@@ -1,11 +1,12 @@
 // Sinks: those that need a person first, and what can be done about each.
 
-import { caller, may } from './access.js';
+import { caller, may, ownTenant } from './access.js';
 import { LIVE_SINKS, get, live, now, request } from './api.js';
 import { charts } from './chart.js';
+import { laneTable } from './lanes.js';
 import { nodeTable } from './nodes.js';
 import {
-  ask, button, count, destination, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
+  ask, button, count, destination, duration, empty, errorCode, h, link, navigate, number, sentence, spark, sum, table, url,
 } from './parts.js';
 
 const CHART_REFRESH_MS = 5000;
@@ -39,15 +40,15 @@ export function action(verb, { name, waiting }) {
     resume: ['Resume', `Resumes delivery, starting with ${count(waiting, 'pending hook')}.`, 'Resume'],
     pause: ['Pause', 'Its hooks stay pending until you resume it, also across restarts.', 'Pause'],
   }[verb];
-  const path = `sinks/${encodeURIComponent(name)}/${verb === 'retry' ? 'resume' : verb}`;
+  const path = `sinks/${encodeURIComponent(name)}/${verb}`;
   const run = () => request('POST', path);
   return button(title, () => ask({ title: `${title}: ${name}`, text, go, run }), `${title}: ${name}`);
 }
 
-function state(sink) {
-  if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused by dispatch.paused, or with its tenant';
-  if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name });
-  const lanes = (text) => link(text, 'lanes', { sink: sink.name });
+function state(sink, tenant) {
+  if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused with its tenant, or with all deliveries';
+  if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name, tenant });
+  const lanes = (text) => link(text, 'lanes', { sink: sink.name, tenant });
   if (sink.state === 'down') {
     const rest = sink.next_try_at - now();
     return lanes(rest > 0 ? `down, next probe in ${duration(rest)}` : 'down, probing');
@@ -58,24 +59,25 @@ function state(sink) {
   return sink.limited_by ? lanes(`limited by ${sink.limited_by}`) : condition(sink);
 }
 
-function row(sink) {
+function row(sink, tenant) {
   const { name, waiting, oldest_due_ms: oldest, dead_letters: dead, last_error: error } = sink;
   const is = condition(sink);
   return {
     key: name,
     is,
     cells: [
-      [h('i', { class: `dot ${is}` }), link(name, 'activity', { sink: name })],
+      [h('i', { class: `dot ${is}` }), link(name, 'activity', { sink: name, tenant })],
       sink.kind ? `${destination(sink)}${sink.durable === false ? ' (not durable)' : ''}` : 'not configured',
-      state(sink),
-      waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',
+      state(sink, tenant),
+      waiting ? link(number(waiting), 'hooks', { sink: name, tenant, state: 'waiting' }) : '0',
       oldest ? duration(oldest) : '–',
       [spark(sink.delivered, 'delivered'), h('span', null, number(sum(sink.delivered)))],
-      dead ? link(number(dead), 'dead', { sink: name }) : '0',
+      dead ? link(number(dead), 'dead', { sink: name, tenant }) : '0',
       error ? errorCode(error) : '–',
       [
         sink.paused_at ? action('probe', sink) : !['healthy', 'degraded', 'broken', 'paused'].includes(is) && action('retry', sink),
-        action(sink.paused_at ? 'resume' : 'pause', sink),
+        // A removed sink without a backlog has nothing to pause.
+        sink.paused_at ? action('resume', sink) : Boolean(sink.kind || waiting) && action('pause', sink),
       ],
     ],
   };
@@ -90,22 +92,12 @@ let series;
 let chartedAt = 0;
 let nodes = [];
 
-export function sinks({ find = '', limit }, { redraw }) {
-  const oninput = ({ target }) => {
-    history.replaceState(null, '', url('sinks', { find: target.value }));
-    dispatchEvent(new Event('hashchange'));
-  };
+export function sinks({ find = '', tenant: named, limit }, { redraw }) {
+  const tenant = named ?? ownTenant();
+  const oninput = ({ currentTarget: form }) => navigate(url('sinks', Object.fromEntries(new FormData(form))), { replace: true });
   const onsubmit = (event) => event.preventDefault();
-  // Of a thousand sinks few change in a second.
-  let drawn = new Map();
-  const changed = (sinks) => {
-    const before = drawn;
-    drawn = new Map(sinks.map((sink) => [sink.name, JSON.stringify(sink)]));
-    return sinks.flatMap((sink) => {
-      const same = condition(sink) === 'healthy' && before.get(sink.name) === drawn.get(sink.name);
-      return [same ? { key: sink.name, same } : row(sink), ...reasonRow(sink)];
-    });
-  };
+  const searchField = (label, name, value) => h('label', null, label, h('input', { type: 'search', name, value, placeholder: 'all' }));
+  let shared = [];
   let found;
   async function loadOverview() {
     chartedAt = Date.now();
@@ -117,21 +109,26 @@ export function sinks({ find = '', limit }, { redraw }) {
     lively: !limit,
     async load() {
       // Not awaited: the sinks must appear even if the store does not respond.
-      if (!caller.tenants && Date.now() - chartedAt >= CHART_REFRESH_MS) loadOverview();
-      if (find || limit) found = await get('sinks', { search: find, limit: limit ?? LIVE_SINKS });
+      if (!tenant && Date.now() - chartedAt >= CHART_REFRESH_MS) loadOverview();
+      if (find || limit || tenant) found = await get('sinks', { tenant, search: find, limit: limit ?? LIVE_SINKS });
+      // The status of a tenant has only its own sinks, whose names begin with its name.
+      const isShared = ({ sink }) => sink.split(/[:.]/)[0] !== tenant || sink === tenant;
+      if (tenant) shared = (await get('lanes', { tenant })).entries.filter(isShared);
     },
     draw() {
       if (!live.state) return null;
       const { sinks: shown, sinks_total: total } = found ?? live.state;
       const more = Math.min(total, shown.length * 10);
-      const input = h('input', { type: 'search', value: find, oninput, placeholder: 'all' });
+      const fields = [searchField('Sink', 'find', find), !caller.tenants && searchField('Tenant', 'tenant', named ?? '')];
+      const none = tenant ? `The tenant ${tenant} has no sink of its own.` : 'There are no sinks.';
       return [
-        !caller.tenants && h('section', { class: 'overview', 'aria-label': 'The last hour' }, series && charts(series)),
-        h('form', { class: 'filters', onsubmit }, h('label', null, 'Sink', input)),
+        h('section', { class: tenant ? 'hidden' : 'overview', 'aria-label': 'The last hour' }, !tenant && series && charts(series)),
+        h('form', { class: 'filters', onsubmit, oninput }, fields),
         total
-          ? table('Sinks, the most urgent first', COLUMNS, changed(shown))
-          : empty(find ? 'No sink matches.' : 'There are no sinks.'),
-        shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, limit: more }),
+          ? table('Sinks, the most urgent first', COLUMNS, shown.flatMap((sink) => [row(sink, tenant), ...reasonRow(sink)]))
+          : empty(find ? 'No sink matches.' : none),
+        shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, tenant, limit: more }),
+        shared.length > 0 && [h('h2', null, 'Shared sinks with pending hooks'), laneTable(shared)],
         nodeTable(nodes),
       ];
     },

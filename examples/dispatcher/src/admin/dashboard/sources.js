@@ -7,18 +7,18 @@ import { ADMIN_URL, may } from './access.js';
 import { get } from './api.js';
 import { shellQuote } from './body.js';
 import { filters } from './filters.js';
-import { button, empty, h, link, showCommand, table, time } from './parts.js';
-import { addSource } from './source-editor.js';
+import { button, empty, h, link, prose, showCommand, table, time } from './parts.js';
+import { addSource, deleteSource, editSource } from './source-editor.js';
 
 const COLUMNS = {
   Source: 'name',
   Tenant: 'labelled',
-  URL: 'half wide',
-  Sinks: 'half wide labelled',
+  URL: 'wide',
+  Sinks: 'wide labelled',
   Verification: 'labelled',
   'Managed by': 'labelled',
   'Last hook': 'labelled',
-  Actions: 'actions',
+  Actions: 'actions several',
 };
 
 /** @param {Query} query */
@@ -41,9 +41,10 @@ export function sources(query) {
   };
 }
 
+export const mayEditSources = () => may('sources:read', 'sources:write');
+
 /** @param {string} [tenant] */
-export const addSourceButton = (tenant) =>
-  may('sources:read', 'sources:write') && button('Add a source', () => addSource(tenant));
+export const addSourceButton = (tenant) => mayEditSources() && button('Add a source', () => addSource(tenant));
 
 /**
  * @param {Page<Source>} page
@@ -70,23 +71,34 @@ function row(source, tenant) {
       source.tenant ?? 'shared',
       [
         source.url ? h('code', null, source.url) : 'none',
-        source.error && h('div', { class: 'bad error' }, source.error),
+        source.error && h('div', { class: 'bad error' }, prose(source.error)),
       ],
-      source.route ? routeOf(source.route) : '–',
+      source.route ? routeOf(source.route, tenant) : '–',
       source.verification ?? '–',
       source.managed_by === 'api' ? 'API' : 'file',
       last ? link(time(last), 'hooks', { source_id, tenant }) : 'none',
-      source.url && source.verification && button('Test hook', () => testHook(source, tenant), `Test hook: ${source_id}`),
+      [
+        source.url && source.verification && button('Test hook', () => testHook(source, tenant), `Test hook: ${source_id}`),
+        source.managed_by === 'api' && mayEditSources() && [
+          button('Edit …', () => editSource(source_id), `Edit: ${source_id}`),
+          button('Delete', () => deleteSource(source_id), `Delete: ${source_id}`),
+        ],
+      ],
     ],
   };
 }
 
-/** @param {SourceRoute} route */
-function routeOf({ sinks, of_tenant: tenant }) {
+/**
+ * @param {SourceRoute} route
+ * @param {string} [selected] The selected tenant, whose view of the sinks would omit the shared ones.
+ */
+function routeOf({ sinks, of_tenant: tenant }, selected) {
+  /** @param {string} name */
+  const sinkLink = (name) => (selected ? link(name, 'hooks', { sink: name, tenant: selected }) : link(name, 'sinks', { find: name }));
   const lines = sinks.map(({ name, filter }) =>
-    h('div', null, link(name, 'sinks', { find: name }), filter && [' if ', h('code', null, condition(filter))]),
+    h('div', null, sinkLink(name), filter && [' if ', h('code', null, condition(filter))]),
   );
-  return [lines, tenant && h('small', null, 'The sinks of tenant ', link(tenant, 'tenant', { tenant }))];
+  return [lines, tenant && h('small', null, link("The tenant's own sinks", 'tenant', { tenant }))];
 }
 
 /**

@@ -4,7 +4,7 @@
 /** @import { Problem, Status } from './types.js' */
 
 import { mayOpen } from './access.js';
-import { count, h, link } from './parts.js';
+import { count, h, link, prose } from './parts.js';
 import { action } from './sinks.js';
 
 /** @typedef {{ key?: string, level: string, say: string, todo: unknown }} Notice */
@@ -14,14 +14,15 @@ const LEVELS = { ok: 'ok', info: 'info', warning: 'warn', critical: 'bad' };
 /**
  * One notice for each problem. Its key stays while problems of other kinds come and go.
  * @param {Status} status
+ * @param {string} [tenant] The tenant that the status is restricted to. Every link selects it.
  * @returns {Notice[]}
  */
-export const problemNotices = (status) =>
+export const problemNotices = (status, tenant) =>
   status.problems.map((problem, index, all) => ({
     key: `${problem.kind} ${index - all.findIndex(({ kind }) => kind === problem.kind)}`,
     level: LEVELS[problem.level],
     say: problem.summary,
-    todo: [problem.advice, ' ', nextStep(problem, status) || (problem.command && h('code', null, problem.command))],
+    todo: [prose(problem.advice), ' ', nextStep(problem, status, tenant) || (problem.command && h('code', null, problem.command))],
   }));
 
 /**
@@ -38,14 +39,15 @@ export function notices(status) {
   return [{ level: LEVELS[status.level], say, todo: null }, ...found];
 }
 
-/** @type {(what: string, view: string, query?: object) => unknown} */
-const show = (what, view, query) => mayOpen(view) && link(`Show ${what}`, view, query);
-
 /**
  * @param {Problem} problem
  * @param {Status} status
+ * @param {string} [selected]
  */
-function nextStep({ kind, level, sink, source_id, tenant_id: tenant }, status) {
+function nextStep({ kind, level, sink, source_id, tenant_id: affected }, status, selected) {
+  const tenant = selected ?? affected;
+  /** @type {(what: string, view: string, query?: object) => unknown} */
+  const show = (what, view, query) => mayOpen(view) && link(`Show ${what}`, view, { tenant: selected, ...query });
   const only = status.sinks.find(({ name }) => name === sink);
   switch (kind) {
     case 'unknown_source':

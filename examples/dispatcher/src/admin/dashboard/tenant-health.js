@@ -8,7 +8,7 @@ import { h } from './parts.js';
 /** In order of urgency. */
 const TROUBLES = ['broken', 'down', 'blocked', 'failing', 'throttled', 'paused', 'lagging', 'degraded'];
 
-/** @type {(dot: string, label?: string) => unknown[]} */
+/** @type {(dot: string, label?: unknown) => unknown[]} */
 export const badge = (dot, label = dot) => [h('i', { class: `dot ${dot}` }), label];
 
 /**

@@ -1,13 +1,15 @@
 // @ts-check
 // The list of tenants, and one tenant with its sinks and sources.
 
-/** @import { Lane, Page, Query, Sink, SinkEntry, Source, Status, Tenant, TenantSummary } from './types.js' */
+/** @import { Lane, Page, Query, Sink, SinkEntry, Source, SourceDefinition, Status, Tenant, TenantSummary } from './types.js' */
 
 import { caller, may, mayOpen, ownTenant } from './access.js';
 import { get, live, request } from './api.js';
-import { NAME_INPUT, ask, button, destination, empty, h, link, number, table, url } from './parts.js';
+import { NAME_INPUT, ask, button, destination, empty, h, link, navigate, number, prose, table, url } from './parts.js';
+import { isRedacted } from './schema-form.js';
 import { definitionOf, editSink, readTenant, removeSink } from './sink-editor.js';
-import { addSourceButton, sourceList } from './sources.js';
+import { editSource } from './source-editor.js';
+import { addSourceButton, mayEditSources, sourceList } from './sources.js';
 import { problemNotices } from './status.js';
 import { badge, tenantState } from './tenant-health.js';
 
@@ -42,7 +44,7 @@ function nameForm() {
   /** @param {Event & { target: HTMLFormElement }} event */
   function onsubmit(event) {
     event.preventDefault();
-    location.hash = url('tenant', Object.fromEntries(new FormData(event.target)));
+    navigate(url('tenant', Object.fromEntries(new FormData(event.target))));
   }
   const input = { ...NAME_INPUT, name: 'tenant' };
   const submit = h('button', null, may('routes:write') ? 'Open or add' : 'Open');
@@ -52,6 +54,7 @@ function nameForm() {
 /**
  * A tenant-limited token follows the status of one tenant at a time.
  * @param {string} name
+ * @returns {Status | null}
  */
 const liveStatusOf = (name) => (!caller.tenants || name === ownTenant() ? live.state : null);
 
@@ -63,7 +66,7 @@ const tenantRow = (summary, lanes) => ({
     tenantState(summary, liveStatusOf(summary.tenant), lanes, summary.sinks),
     summary.managed_by === 'api' ? 'API' : 'file',
     number(summary.sources.length),
-    [summary.sinks.join(', ') || 'those of each source', summary.error && h('div', { class: 'bad error' }, summary.error)],
+    [summary.sinks.join(', ') || 'those of each source', summary.error && h('div', { class: 'bad error' }, prose(summary.error))],
   ],
 });
 
@@ -77,17 +80,24 @@ export function tenant({ tenant: name = '' }) {
   let status;
   /** @type {Lane[]} */
   let lanes;
+  /** @type {Page<SourceDefinition & { source_id: string }>} */
+  let ownSources;
   return {
     async load() {
-      [record, sources, status, lanes] = await Promise.all([
+      [record, sources, ownSources, status, lanes] = await Promise.all([
         readTenant(name),
         may('sources:read') && get('sources', { tenant: name }),
+        may('sources:read') ? get(`tenants/${encodeURIComponent(name)}/sources`) : { entries: [] },
         may('metrics:read') ? get('sinks', { tenant: name }) : null,
         readLanes(name),
       ]);
     },
     draw() {
-      const rows = record.sinks?.map((entry, index) => sinkRow(record, entry, index, status?.sinks ?? []));
+      // The tenant's status omits the configured sinks. The list of tenants has them from the same place.
+      const configured = (record.sinks ?? []).map((entry) => fullName(entry, `${name}:`));
+      const isConfigured = (/** @type {Sink} */ sink) => configured.includes(sink.name) && !sink.name.includes(':');
+      const states = [...(status?.sinks ?? []), ...(liveStatusOf(name)?.sinks.filter(isConfigured) ?? [])];
+      const rows = [...tenantSinkRows(record, states), ...ownSources.entries.flatMap((source) => sourceSinkRows(source, states))];
       const noSinks = record.isNew
         ? 'This tenant does not exist. Adding a sink creates it.'
         : 'This tenant uses the sinks of each source.';
@@ -100,14 +110,15 @@ export function tenant({ tenant: name = '' }) {
           addSourceButton(name),
           !record.isNew && [
             may('routes:write') && pauseButton(record),
-            h('span', null, tenantState(record, status, lanes)),
+            h('span', null, tenantState(record, status && { ...status, sinks: states }, lanes, configured)),
             mayOpen('hooks') && link('Show its hooks', 'hooks', { tenant: name }),
           ],
         ),
-        record.error && h('p', { class: 'bad error' }, record.error),
-        status && problemList(status),
+        record.error && h('p', { class: 'bad error' }, prose(record.error)),
+        status && problemList(status, name),
         h('h2', null, 'Sinks'),
-        rows ? table('Sinks of the tenant', SINK_COLUMNS, rows) : empty(noSinks),
+        !record.sinks && empty(noSinks),
+        rows.length > 0 && table('Sinks of the tenant', SINK_COLUMNS, rows),
         hasSinksInFile(record) && empty('To change these sinks, edit the configuration file and reload it.'),
         sources && !record.isNew && [h('h2', null, 'Sources'), sourceList(sources, { tenant: name })],
       ];
@@ -118,10 +129,11 @@ export function tenant({ tenant: name = '' }) {
 /**
  * Why the tenant's hooks do not arrive, with the sink, its error and the next step.
  * @param {Status} status
+ * @param {string} name
  */
-function problemList(status) {
-  const items = problemNotices(status).map(({ key, level, say, todo }) =>
-    h('p', { 'data-key': key }, badge(level, say), ' ', todo),
+function problemList(status, name) {
+  const items = problemNotices(status, name).map(({ key, level, say, todo }) =>
+    h('p', { 'data-key': key }, badge(level, prose(say)), ' ', todo),
   );
   return items.length > 0 && h('section', { 'aria-label': 'Problems of the tenant' }, h('h2', null, 'Problems'), items);
 }
@@ -133,27 +145,46 @@ const hasSinksInFile = (record) => record.managed_by === 'file' && record.sinks 
 const isEditable = (record) => may('routes:write') && !hasSinksInFile(record);
 
 /**
- * @param {Tenant} record
+ * The name of a sink in the status.
  * @param {SinkEntry} entry
- * @param {number} index
+ * @param {string} prefix That of its owner's sinks.
+ */
+function fullName(entry, prefix) {
+  const { name = 'unnamed', kind } = definitionOf(entry);
+  return kind === 'configured' ? name : prefix + name;
+}
+
+/** @type {(record: Tenant, states: Sink[]) => object[]} */
+const tenantSinkRows = (record, states) =>
+  (record.sinks ?? []).map((entry, index) => {
+    const name = fullName(entry, '');
+    const actions = isEditable(record) && [
+      button('Edit or swap …', () => editSink(record, index), `Edit or swap ${name}`),
+      button('Remove', () => removeSink(record, index), `Remove ${name}`),
+    ];
+    return { cells: [name, ...sinkCells(entry, `${record.tenant}:`, states), actions] };
+  });
+
+/** @type {(source: SourceDefinition & { source_id: string }, states: Sink[]) => object[]} */
+const sourceSinkRows = ({ source_id: id, sinks }, states) =>
+  (sinks ?? []).map((entry, index) => {
+    const name = fullName(entry, `${id}.`);
+    const edit = mayEditSources() && button('Edit or swap …', () => editSource(id, index), `Edit or swap ${name}`);
+    const owner = h('small', null, `Only for the source ${id.split('.')[1]}`);
+    return { cells: [[h('div', null, fullName(entry, '')), owner], ...sinkCells(entry, `${id}.`, states), edit] };
+  });
+
+/**
+ * @param {SinkEntry} entry
+ * @param {string} prefix
  * @param {Sink[]} states
  */
-function sinkRow(record, entry, index, states) {
-  const { name = 'unnamed', kind, ...options } = definitionOf(entry);
-  const state = states.find((sink) => sink.name === (kind === 'configured' ? name : `${record.tenant}:${name}`));
-  const settings = Object.entries(options).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
-  return {
-    cells: [
-      name,
-      state ? destination(state) : kind,
-      state ? badge(state.state) : '–',
-      settings.join(', '),
-      isEditable(record) && [
-        button('Edit or swap …', () => editSink(record, index), `Edit or swap ${name}`),
-        button('Remove', () => removeSink(record, index), `Remove ${name}`),
-      ],
-    ],
-  };
+function sinkCells(entry, prefix, states) {
+  const { kind, ...options } = definitionOf(entry);
+  delete options.name;
+  const state = states.find(({ name }) => name === fullName(entry, prefix));
+  const settings = Object.entries(options).map(([key, value]) => `${key} = ${isRedacted(value) ? '(hidden)' : JSON.stringify(value)}`);
+  return [state ? destination(state) : kind, state ? badge(state.state) : '–', settings.join(', ')];
 }
 
 /** @param {Tenant} record */

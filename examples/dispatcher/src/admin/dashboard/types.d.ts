@@ -54,6 +54,7 @@ export interface Status {
   waiting: number;
   sinks: Sink[];
   sinks_total: number;
+  paused_tenants: string[];
 }
 
 export interface ClusterNode {
@@ -194,6 +195,15 @@ export interface Source {
 export interface SourceRoute {
   sinks: { name: string; filter: object | null }[];
   of_tenant: string | null;
+}
+
+/** The keys of an API-managed source. The dashboard keeps those that it does not know. */
+export interface SourceDefinition {
+  provider?: string;
+  verify?: { type?: string };
+  on_verify_failure?: string;
+  sinks?: SinkEntry[] | null;
+  [key: string]: unknown;
 }
 
 export interface Provider {
