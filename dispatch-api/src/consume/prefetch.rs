@@ -31,8 +31,8 @@ pub(super) struct Prefetch {
     max: usize,
     /// The highest number of messages per second that prefetching aims at.
     max_rate: f64,
-    /// Whether the release of a prefetched message brings it closer to its dead-letter queue.
-    has_costly_releases: bool,
+    /// `Unlimited` if a release uses no attempt.
+    attempt_limit: AttemptLimit,
     handler_time: Option<Duration>,
     round_trip: Option<Duration>,
     /// The size of the largest recent message.
@@ -62,9 +62,10 @@ impl Prefetch {
                 Some(_) => MAX_CONCURRENT_RATE,
                 None => f64::INFINITY,
             },
-            has_costly_releases: max > 0
-                && broker.release_is_attempt
-                && matches!(broker.attempt_limit, AttemptLimit::Max(_)),
+            attempt_limit: match broker.release_is_attempt {
+                true => broker.attempt_limit,
+                false => AttemptLimit::Unlimited,
+            },
             handler_time: None,
             round_trip: None,
             message_bytes: 0,
@@ -82,7 +83,8 @@ impl Prefetch {
         }
 
         let needed = self.handlers as f64 * (2 * round_trip).div_duration_f64(handler_time);
-        let useful = self.max_rate * (2 * round_trip).as_secs_f64() - self.handlers as f64;
+        let useful =
+            self.max_rate * (2 * round_trip + handler_time).as_secs_f64() - self.handlers as f64;
         let fitting = MAX_BYTES / self.message_bytes.max(1);
         (needed.min(useful) as usize).min(self.credit).min(fitting)
     }
@@ -110,11 +112,18 @@ impl Prefetch {
 
     pub(super) fn received(&mut self, message: &Received) {
         self.message_bytes = self.message_bytes.max(message.body().len());
+        // A stop would dead-letter a last attempt that is still waiting for a handler, so the
+        // prefetching ends one attempt earlier.
+        let next_attempt = message.redelivery_count().unwrap_or(1).saturating_add(1);
+        if self.attempt_limit.is_reached_by(next_attempt) {
+            self.restart();
+        }
     }
 
     /// Whether a waiting message may have been prefetched and released before, at the cost of an attempt.
     pub(super) fn is_at_risk(&self, message: &Received) -> bool {
-        self.has_costly_releases && message.redelivery_count().is_some_and(|count| count > 1)
+        let is_costly = self.max > 0 && matches!(self.attempt_limit, AttemptLimit::Max(_));
+        is_costly && message.redelivery_count().is_some_and(|count| count > 1)
     }
 
     /// Ends the prefetching for a while, because it has cost attempts or met a throttle.
@@ -131,4 +140,36 @@ impl Prefetch {
 
 fn smoothed(average: Option<Duration>, sample: Duration) -> Duration {
     average.map_or(sample, |it| it - it / SMOOTHING + sample / SMOOTHING)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroUsize;
+
+    use super::*;
+
+    #[test]
+    fn concurrent_receives_are_not_added_beyond_their_useful_rate() {
+        let micros = Duration::from_micros;
+        for (max_receive, handler_time, round_trip, expected) in [
+            (10, micros(1), micros(500), 0..1),
+            (0, micros(1), micros(500), 576..577),
+            (10, micros(1), micros(20_000), 576..577),
+            (10, micros(4_000), micros(1_500), 47..49),
+        ] {
+            let broker = Properties {
+                max_receive: NonZeroUsize::new(max_receive),
+                attempt_limit: AttemptLimit::Unlimited,
+                ..Properties::default()
+            };
+            let mut prefetch = Prefetch::new(broker, 64);
+            prefetch.receive_ended(10, 10, round_trip);
+            for _ in 0..1_000 {
+                prefetch.handler_ended(handler_time, true, Instant::now());
+            }
+
+            let count = prefetch.count();
+            assert!(expected.contains(&count), "{round_trip:?}: {count}");
+        }
+    }
 }
