@@ -117,8 +117,11 @@ pub(crate) async fn consume(
 #[cfg(test)]
 mod tests {
     use dispatch_api::ErrorClass;
-    use dispatch_api::consume::{Observer as _, SourceError, SourceRegistry};
+    use dispatch_api::consume::{
+        Observer as _, Source, SourceError, SourceRegistry, Subscription, SubscriptionPlan,
+    };
     use dispatch_api::plugin::HostServices;
+    use sink_testkit::doubles::MemoryQueue;
     use tokio::time::Instant;
 
     use super::*;
@@ -135,6 +138,52 @@ mod tests {
             &HostServices::new().with_environment(|_| None),
         );
         config.unwrap().sources.remove(0)
+    }
+
+    fn shared() -> Shared {
+        let shutdown = Shutdown::new(BROKER_TIMEOUT);
+        Shared {
+            claims: None,
+            output: Arc::new(Output::new(false, false, shutdown.clone())),
+            processes: Arc::new(Processes::new(Duration::ZERO)),
+            shutdown,
+        }
+    }
+
+    #[derive(Debug)]
+    struct DeniedUntil(Instant, MemoryQueue);
+
+    #[async_trait::async_trait]
+    impl Source for DeniedUntil {
+        async fn open(
+            &self,
+            plan: &SubscriptionPlan,
+        ) -> Result<Arc<dyn Subscription>, SourceError> {
+            match Instant::now() < self.0 {
+                true => Err(SourceError::config("AccessDenied", "grant the permission")),
+                false => self.1.open(plan).await,
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_that_is_denied_at_first_is_tried_again_while_another_is_consumed() {
+        let (queue, all, stop) = (MemoryQueue::new(), Health::default(), Stop::new());
+        queue.send("a hook").await.unwrap();
+        let mut source = source_at("127.0.0.1:1");
+        let pause = source.settings.max_pause;
+        source.queue.source = Arc::new(DeniedUntil(Instant::now() + pause / 2, queue.clone()));
+        let (health, _other) = (all.add("hooks"), all.add("orders"));
+        let consuming = tokio::spawn(consume(source, shared(), health.clone(), stop.clone()));
+
+        sleep(pause / 2).await;
+        assert_eq!(health.state(), QueueState::Rejected);
+        sleep(pause).await;
+        assert_eq!(health.state(), QueueState::Consuming);
+        assert!(queue.messages().is_empty());
+
+        stop.by(Instant::now());
+        assert!(consuming.await.unwrap());
     }
 
     #[tokio::test(start_paused = true)]
@@ -163,16 +212,9 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let mut source = source_at(&socket.local_addr().unwrap().to_string());
         source.settings.until_empty = true;
-        let shutdown = Shutdown::new(BROKER_TIMEOUT);
-        let shared = Shared {
-            claims: None,
-            output: Arc::new(Output::new(false, false, shutdown.clone())),
-            processes: Arc::new(Processes::new(Duration::ZERO)),
-            shutdown,
-        };
         let health = Health::default().add("hooks");
         let began = Instant::now();
-        assert!(!consume(source, shared, health.clone(), Stop::new()).await);
+        assert!(!consume(source, shared(), health.clone(), Stop::new()).await);
         let waited = began.elapsed();
         assert!(
             (BROKER_TIMEOUT..BROKER_TIMEOUT * 2).contains(&waited),

@@ -25,6 +25,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use dispatch_api::claim::{ClaimCheck as _, ClaimId, ClaimRef};
 use dispatch_api::message::HeaderField;
+use futures_util::future::join_all;
 use host_common::claim_check::ObjectClaimCheck;
 use rustix::process::Signal;
 use serde_json::json;
@@ -50,7 +51,7 @@ async fn the_exit_status_settles_the_delivery() {
             Some("the command was terminated by signal: 9 (SIGKILL)"),
         ),
     ];
-    for (script, outcome, error) in cases {
+    join_all(cases.map(async |(script, outcome, error)| {
         let place = Place::new().await;
         place.send(&envelope("a hook")).await;
         // The second time it is acknowledged, so that the run ends.
@@ -71,7 +72,7 @@ async fn the_exit_status_settles_the_delivery() {
         assert_eq!(*first, expected, "{script}");
         if outcome != "retry_after" {
             assert!(place.stored().is_empty(), "{script}");
-            continue;
+            return;
         }
         let asked = &place.server.requests_of(Operation::ChangeMessageVisibility)[0];
         let pause = asked.json()["VisibilityTimeout"].as_u64().unwrap();
@@ -81,7 +82,8 @@ async fn the_exit_status_settles_the_delivery() {
             false => 1..=2,
         };
         assert!(expected.contains(&pause), "{script}: {pause}");
-    }
+    }))
+    .await;
 }
 
 #[tokio::test]
@@ -282,12 +284,13 @@ async fn a_hook_that_was_handled_is_not_handled_again_where_that_is_asked_for() 
     let keyed = envelope("twice").with_dedupe_key("d-1");
     let copies = ["acme", "globex"].map(|tenant| envelope("copy").with_tenant(tenant));
 
-    for (hooks, dedupe, runs) in [
+    let cases = [
         ([keyed.clone(), keyed.clone()], true, 1),
         ([keyed.clone(), keyed], false, 2),
         ([envelope("twice"), envelope("twice")], true, 1),
         (copies, true, 2),
-    ] {
+    ];
+    join_all(cases.map(async |(hooks, dedupe, runs)| {
         let place = Place::new().await;
         for hook in &hooks {
             place.send(hook).await;
@@ -299,7 +302,8 @@ async fn a_hook_that_was_handled_is_not_handled_again_where_that_is_asked_for() 
         let acked = lines.iter().filter(|line| line["outcome"] == "ack");
         assert_eq!((lines.len(), acked.count()), (2, 2));
         assert_eq!(place.read("runs").lines().count(), runs);
-    }
+    }))
+    .await;
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use dispatch_api::message::HeaderField;
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use sink_testkit::sqs::Visibility;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -53,7 +54,7 @@ async fn a_timeout_lets_the_command_clean_up_before_its_retry() {
 
 #[tokio::test]
 async fn processes_that_ignore_sigterm_or_outlive_a_failure_do_not_run_beside_the_retry() {
-    for first in ["wait", "exit 1", "kill -9 $$$$"] {
+    join_all(["wait", "exit 1", "kill -9 $$$$"].map(async |first| {
         let script = format!(
             "if [ -s child ]; then kill -0 $(cat child) && exit 100; exit 0; fi; \
              trap '' TERM; sleep 600 & echo $! > child; {first}"
@@ -62,7 +63,8 @@ async fn processes_that_ignore_sigterm_or_outlive_a_failure_do_not_run_beside_th
         let place = place_with(&script, more).await;
         let lines = place.run(&["--json", "--until-empty"]).await.json_lines();
         assert_eq!(lines.last().unwrap()["outcome"], "ack", "{first}");
-    }
+    }))
+    .await;
 }
 
 #[cfg(target_os = "linux")]
@@ -210,12 +212,13 @@ async fn the_first_process_of_a_container_leaves_no_zombie() {
 
 #[tokio::test]
 async fn the_output_of_a_command_is_logged_unless_it_succeeds() {
-    for (end, is_logged) in [
+    let cases = [
         ("exit 3", true),
         ("exit 100", true),
         ("sleep 600", true),
         ("", false),
-    ] {
+    ];
+    join_all(cases.map(async |(end, is_logged)| {
         let script =
             format!("[ -e printed ] && exit 0; printf 'no such\\ncustomer'; touch printed; {end}");
         let more = match end {
@@ -226,7 +229,8 @@ async fn the_output_of_a_command_is_logged_unless_it_succeeds() {
         let ran = place.run(&["--until-empty"]).await;
         let logged = ran.stderr.contains(r#"output="no such\ncustomer""#);
         assert_eq!(logged, is_logged, "{end}: {}", ran.stderr);
-    }
+    }))
+    .await;
 }
 
 #[tokio::test]

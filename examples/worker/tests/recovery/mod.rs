@@ -1,8 +1,5 @@
 //! Queues that are missing, deleted or denied, and what `/health` says meanwhile.
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-
 use serde_json::json;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 
@@ -68,15 +65,12 @@ async fn a_queue_that_is_created_late_and_then_again_is_consumed_with_its_redriv
 }
 
 #[tokio::test]
-async fn a_queue_that_is_denied_at_first_is_tried_again_while_another_is_consumed() {
+async fn a_denied_queue_is_reported_while_another_is_consumed() {
     let place = Place::new().await;
     place.server.create_queue("orders", []).await.unwrap();
     place.server.create_queue("dead", []).await.unwrap();
     place.send(&envelope("a hook")).await;
-    static IS_DENIED: AtomicBool = AtomicBool::new(true);
-    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied))
-        .when(|_| IS_DENIED.load(Relaxed))
-        .always();
+    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied)).always();
     place.server.fault(Operation::SetQueueAttributes, denied);
     let sources = ["hooks", "orders"].map(|queue| place.source(&format!("sources.{queue}"), queue));
     let more = "sources.hooks.max_attempts = 3\nsources.hooks.dead_letter = 'dead'\n\
@@ -91,11 +85,8 @@ async fn a_queue_that_is_denied_at_first_is_tried_again_while_another_is_consume
     })
     .await;
     worker.reports(Some("hooks")).await;
-    IS_DENIED.store(false, Relaxed);
-    worker.reports(None).await;
-    until("the hook is handled", async || place.stored().is_empty()).await;
     let ran = worker.stop().await;
-    assert_eq!(ran.status, 0);
+    assert_eq!(place.stored().len(), 1);
     ran.says(&["cannot consume hooks: config: AccessDenied: grant sqs:SetQueueAttributes"]);
 }
 
