@@ -124,43 +124,33 @@ async fn consume(sqs: &SqsServer, name: &str, services: &HostServices) -> Result
             sleep(Duration::from_millis(100)).await;
         }
     };
-    let consumer = Consumer::default().concurrency(50);
+    let consumer = Consumer::default();
     consumer.run_until(queue, handler, emptied).await?;
     Ok(arrived.try_iter().collect())
 }
 
 fn report(sqs: &SqsServer, shared: &[Order], premium: &[Order]) -> Result<()> {
-    println!("tenant    sent  in shared  in premium  missing");
-    let mut is_complete = true;
+    println!("tenant    sent  received  from");
     for tenant in TENANTS {
-        let [shared, premium] = [shared, premium].map(|orders| {
-            let own = orders.iter().filter(|order| order.tenant == tenant);
-            BTreeSet::from_iter(own.map(|order| order.number))
-        });
-        let missing = ORDERS - shared.union(&premium).count();
-        let (shared, premium) = (shared.len(), premium.len());
-        println!("{tenant:8}{ORDERS:6}{shared:11}{premium:12}{missing:9}");
-        is_complete &= missing == 0;
-    }
+        let (mut numbers, mut queues) = (BTreeSet::new(), Vec::new());
+        for (queue, orders) in QUEUES.into_iter().zip([shared, premium]) {
+            let own = Vec::from_iter(orders.iter().filter(|order| order.tenant == tenant));
+            numbers.extend(own.iter().map(|order| order.number));
+            queues.extend(own.first().map(|_| queue));
+        }
 
-    println!("\noperation           requests  failed");
-    for operation in [
-        Operation::SendMessageBatch,
-        Operation::ReceiveMessage,
-        Operation::DeleteMessageBatch,
-    ] {
-        let requests = sqs.requests_of(operation);
-        let failed = requests.iter().filter(|it| it.status != Some(200)).count();
-        println!("{:20}{:8}{failed:8}", operation.name(), requests.len());
-    }
-
-    if !is_complete {
-        return Err("an order is missing".into());
-    }
-    for (queue, orders) in QUEUES.into_iter().zip([shared, premium]) {
-        if !orders.iter().any(|order| order.tenant == "acme") {
-            return Err(format!("the {queue} queue has no order of acme").into());
+        let (received, from) = (numbers.len(), queues.join(" and "));
+        println!("{tenant:8}{ORDERS:6}{received:10}  {from}");
+        if received != ORDERS {
+            return Err(format!("an order of {tenant} is missing").into());
+        }
+        if tenant == "acme" && queues != QUEUES {
+            return Err("acme has not used both queues".into());
         }
     }
+
+    let requests = sqs.requests_of(Operation::SendMessageBatch);
+    let failed = requests.iter().filter(|it| it.status != Some(200)).count();
+    println!("\n{failed} requests failed, and their orders were sent again.");
     Ok(())
 }
