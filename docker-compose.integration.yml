@@ -12,7 +12,7 @@ services:
   # servers = ["127.0.0.1:4222"]; the tests find it by NATS_URL=127.0.0.1:4222. NATS_PORT overrides
   # the port.
   nats:
-    image: nats:2.11-alpine
+    image: nats:2.14-alpine
     command: ["--jetstream", "--store_dir", "/data", "--http_port", "8222"]
     ports:
       - "127.0.0.1:${NATS_PORT:-4222}:4222"
