@@ -55,7 +55,7 @@ async function repairSource({ page, shop, picture, field, link, see, row, press,
   await shop.api('POST', 'tenants/umbrella/pause');
   await shop.order(4, 'umbrella/store');
   await press('Delete: umbrella.store');
-  await inDialog(/pending hooks? become/);
+  await inDialog(/pending hooks become dead letters.* pending hooks? now/);
   await confirm('Delete the source');
   await row(/^umbrella\.store /).waitFor({ state: 'detached' });
   assert.deepEqual((await shop.api('GET', 'tenants/umbrella/sources')).entries, []);
@@ -71,13 +71,16 @@ async function keepOtherSettings({ page, shop, field, press, confirm, visit, inD
   await shop.api('POST', 'tenants/acme/sources', { name: 'store', verify, event_type: { json: 'type' }, sinks });
   const before = await shop.api('GET', 'tenants/acme/sources/store');
 
+  const scopes = ['sources:read', 'sources:write'];
+  await page.route('**/v1/whoami', (route) => route.fulfill({ json: { scopes, tenants: null } }));
   await visit('#sources');
   await press('Edit: acme.store');
   await field('If verification fails').selectOption('quarantine');
   await press('Test');
   await inDialog('Enter this secret again');
   assert.doesNotMatch(await page.locator('dialog').innerText(), /`|keep_unchanged|REDACTED|sinks\[/);
-  await field('Signing secret').fill(SECRET);
+  await field('Signing secret').fill('the-next-secret');
+  await field('Second secret').fill(SECRET);
   await press('Test');
   await confirm('Save the source');
 

@@ -7,6 +7,7 @@ export const SELECTIONS = [
   followTenantLinks,
   typeAndClick,
   replayWhatIsListed,
+  replayDeletedTenant,
   countWhatIsLinked,
   enterRanges,
   undoAgeFilter,
@@ -95,9 +96,19 @@ async function typeAndClick(tools) {
     await page.waitForTimeout(500);
     assert.equal(await page.locator('dialog').count(), 0, 'the replaced view has opened a dialog');
 
+    await field('Since').fill('yesterday');
+    assert.ok(await button(after).isDisabled(), 'the filters are not applied');
+    await field('Since').fill('');
     await button(after).click();
     await inDialog(confirmation);
   }
+
+  await visit('#dead?tenant=umbrella');
+  await field('Tenant').fill('hooli');
+  await page.keyboard.press('Enter');
+  await page.goBack();
+  await button('Discard 2 dead letters to orders').click({ trial: true });
+  assert.equal(await field('Tenant').inputValue(), 'umbrella');
 }
 
 async function replayWhatIsListed(tools) {
@@ -123,6 +134,22 @@ async function replayWhatIsListed(tools) {
   await inDialog('no sink named order; did you mean orders?');
 }
 
+async function replayDeletedTenant({ shop, field, press, visit, inDialog }) {
+  await shop.addTenant('hooli');
+  await shop.deadLetters('hooli', 2);
+  const minute = new Date().toLocaleTimeString('en-GB', { timeZone: 'Europe/Berlin', timeStyle: 'short' });
+  await shop.api('DELETE', 'tenants/hooli');
+  await shop.api('PUT', 'tenants/hooli/sinks?reuse=true', { sinks: ['orders'] });
+  await shop.order(1, 'hooli/shop');
+
+  await visit('#hooks?tenant=hooli&since=1h');
+  await press('Replay a time range …');
+  await field('Until').fill(minute);
+  await field('Target sink').fill('refunds');
+  await press('Count');
+  await inDialog('Replaying 2 hooks to refunds');
+}
+
 async function countWhatIsLinked({ page, shop, link, visit }) {
   await shop.addTenant('hooli');
   await shop.deadLetters('hooli', 3);
@@ -143,7 +170,9 @@ const RANGES = [
   ['20:01:11', '20:01:11', '2026-03-04 20:01:11', '2026-03-04 20:01:11'],
   ['2026-03-01', '17:00', '2026-03-01 00:00:00', '2026-03-01 17:00:59'],
   ['2026-03-01', '2026-03-01', '2026-03-01 00:00:00', '2026-03-01 23:59:59'],
-  ['', '22:00', '', '2026-03-03 22:00:59'],
+  ['', '21:00', '', '2026-03-04 21:00:59'],
+  ['2d', '20:00', '2026-03-02 20:04:00', '2026-03-04 20:00:59'],
+  ['', '9:00', '', '2026-03-04 09:00:59'],
 ];
 
 async function enterRanges({ page, shop, field, see, enter, visit }) {
@@ -158,7 +187,7 @@ async function enterRanges({ page, shop, field, see, enter, visit }) {
 
   // Without the live state, the dashboard trusts the browser's clock.
   await page.route('**/v1/whoami', (route) => route.fulfill({ json: { scopes: ['hooks:read'], tenants: null } }));
-  await page.clock.setFixedTime(new Date('2026-03-04T20:04:00+01:00'));
+  await page.clock.setFixedTime(new Date('2026-03-04T20:04:00.500+01:00'));
   for (const [since, until, ...expected] of RANGES) {
     await visit('#hooks');
     await field('Since').fill(since);
@@ -169,8 +198,10 @@ async function enterRanges({ page, shop, field, see, enter, visit }) {
   }
 
   const before = page.url();
-  await enter('Since', '2026-03-04');
+  await enter('Since', '19:00');
   assert.match(await field('Until').evaluate((input) => input.validationMessage), /ends before it begins/);
+  assert.equal(page.url(), before);
+  await enter('Until', '18:00');
   assert.equal(page.url(), before);
   await enter('Since', '2026-03-02');
   await page.waitForURL(/since=/);

@@ -89,7 +89,7 @@ export function hooks(query, { redraw, signal }) {
       inBodies = Boolean(q) && (within === 'bodies' || (!filter.cursor && !page.entries.length && !page.next_cursor));
       if (inBodies && within !== 'bodies') {
         // Only the search by id is cheap enough to repeat.
-        if (hasSearchedBodies) return;
+        if (hasSearchedBodies && found) return;
         page = await fetchPage(null, PAGE);
       }
       found = page;

@@ -59,7 +59,7 @@ function route() {
 }
 
 /** Opens the view of the URL. What stood there stays, with its buttons disabled, until the new one has its data. */
-async function open() {
+async function open(event) {
   document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
   const { name, query } = route();
   if (caller.tenants?.includes(query.tenant) && query.tenant !== ownTenant()) return switchTenant(query.tenant);
@@ -82,12 +82,20 @@ async function open() {
   const isSamePage = view?.name === name && view.cursor === next.cursor;
   view = next;
   redraw();
+  // After a link or Back, the fields must not keep what was typed for another selection.
+  if (event?.isTrusted) resetFilters();
   scrollTo(0, history.state?.scrollY ?? (isSamePage ? scrollY : 0));
 }
 
-/** A view that is being replaced would act on its own selection, and not on the one in the filters. */
+function resetFilters() {
+  for (const form of main.querySelectorAll('form')) form.reset();
+  for (const input of main.querySelectorAll('input')) input.setCustomValidity('');
+  redraw();
+}
+
+/** While the filters are loading or invalid, a button would act on another selection than they show. */
 function lockButtons() {
-  if (main.ariaBusy !== 'true') return;
+  if (main.ariaBusy !== 'true' && !main.querySelector('.time:invalid')) return;
   for (const node of main.querySelectorAll('button:not(.hidden)')) node.disabled = true;
 }
 
@@ -232,6 +240,7 @@ async function start() {
 addEventListener('unhandledrejection', ({ reason }) => {
   ask({ title: 'Request failed', text: reason.message, close: 'Close' });
 });
+main.addEventListener('input', ({ target }) => target.matches('.time') && redraw());
 addEventListener('written', () => (hasWritten = true));
 // The browser would restore the position before the view has its data.
 history.scrollRestoration = 'manual';

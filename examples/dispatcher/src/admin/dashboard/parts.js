@@ -43,18 +43,24 @@ function fill(parent, fresh) {
     const key = next.dataset?.key;
     const old = key ? keyed.get(key) : at;
     if (old?.nodeName !== next.nodeName || old.dataset?.key !== key) {
-      parent.insertBefore(next, at);
+      parent.insertBefore(built(next), at);
       continue;
     }
     if (old === at) at = at.nextSibling;
     else parent.insertBefore(old, at);
-    update(old, next);
+    if (!next.build || next.dataset.version !== old.dataset.version) update(old, built(next));
   }
   while (at) {
     const gone = at;
     at = at.nextSibling;
     gone.remove();
   }
+}
+
+/** Replaces the placeholders that `table` makes for rows with a version. */
+function built(node) {
+  for (const row of node.querySelectorAll?.('[data-version]') ?? []) row.replaceWith(row.build());
+  return node.build?.() ?? node;
 }
 
 function update(old, next) {
@@ -147,8 +153,11 @@ export function button(text, action, label) {
   async function onclick({ currentTarget: node }) {
     if (working.has(node)) return;
     working.add(node);
+    const origin = location.hash;
     try {
       await action();
+      // The dialog is about the view that the reader has left meanwhile.
+      if (location.hash !== origin) document.querySelector('dialog')?.close();
     } finally {
       working.delete(node);
     }
@@ -183,7 +192,7 @@ export const NAME_INPUT = { required: true, pattern: '[\\w\\-]{1,64}', title: '1
 const MAX_UNBROKEN = 20;
 
 /**
- * A table of rows `{ key, is, cells }`.
+ * A table of rows `{ key, is, cells }`. A row `{ key, version, build }` is built only if it is not drawn in that version.
  * `columns` has the class of each column by its heading. A row with `note` has one cell for all columns.
  */
 export function table(caption, columns, rows) {
@@ -197,10 +206,12 @@ export function table(caption, columns, rows) {
     return node;
   };
   const headings = names.map((name) => h('th', { scope: 'col', class: columns[name] }, name));
-  const body = rows.map(({ key, is, cells, note }) => {
-    const content = note ? h('td', { colspan: names.length }, note) : cells.map(cell);
-    return h('tr', { 'data-key': key, class: is }, content);
-  });
+  const tableRow = ({ key, version, build, is, cells, note }) => {
+    const props = { 'data-key': key, 'data-version': version, class: is };
+    if (build) return Object.assign(h('tr', props), { build: () => tableRow({ ...build(), version }) });
+    return h('tr', props, note ? h('td', { colspan: names.length }, note) : cells.map(cell));
+  };
+  const body = rows.map(tableRow);
   return h(
     'table',
     null,

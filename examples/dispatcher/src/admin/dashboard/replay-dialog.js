@@ -36,6 +36,16 @@ export async function startReplay(values) {
 }
 
 /**
+ * Names the minute or second that ends at this time. If a tenant was deleted during it, the server
+ * then selects that tenant, and not a later one with its name.
+ * @param {string} [until]
+ */
+function withUnit(until) {
+  const text = new Date(Number(until)).toJSON();
+  return text?.endsWith('.999Z') ? text.replace(/(:59)?\.999Z$/, 'Z') : until;
+}
+
+/**
  * Counts the hooks of a time range, and replays them after confirmation.
  * @param {Query} filter The initial values.
  */
@@ -70,7 +80,8 @@ export function replayHooks(filter) {
     go: 'Count',
     async preview(form) {
       const values = formValues(form);
-      const total = await countReplay(values);
+      const request = { ...values, until: values.to ? withUnit(values.until) : values.until };
+      const total = await countReplay(request);
       if (!total) throw new Error(values.to ? 'No hook matches.' : `No ${values.kind} hook matches.`);
       const bound = total < MAX_EXACT_TOTAL ? '' : 'at least ';
       const what = bound + count(total, values.kind === 'delivered' ? 'message' : 'hook');
@@ -79,7 +90,7 @@ export function replayHooks(filter) {
       return {
         text: [`Replaying ${what}${values.to ? ` to ${values.to}` : ''} takes about ${takes}. `, selected(selection)],
         go: `Replay ${what}`,
-        run: () => startReplay(values),
+        run: () => startReplay(request),
       };
     },
   });

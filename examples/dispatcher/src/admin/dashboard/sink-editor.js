@@ -135,10 +135,16 @@ export async function pauseLines(tenant, { checks, moves = [] }) {
   const [own, all] = [await get('sinks', { tenant }), live.state];
   if (own.paused_tenants.includes(tenant)) return [line('info', `The tenant ${tenant} is paused, and stays so until you resume it.`)];
 
-  const names = [...checks.map(({ sink }) => sink), ...moves.map(({ from }) => from)];
-  const paused = [...own.sinks, ...(all?.sinks ?? [])].filter(({ name, state }) => state === 'paused' && names.includes(name));
-  const distinct = [...new Set(paused.map(({ name }) => name))];
-  return distinct.map((name) => line('info', `${name} is paused. Its hooks stay pending, also after a swap, until you resume delivery.`));
+  const known = new Map([...own.sinks, ...(all?.sinks ?? [])].map(({ name, state }) => [name, state]));
+  const names = new Set([...checks.map(({ sink }) => sink), ...moves.map(({ from }) => from)]);
+  const paused = [...names].filter((name) => known.get(name) === 'paused');
+  return paused.map((name) => {
+    const successors = moves.filter(({ from }) => from === name).flatMap(({ to }) => to);
+    const inUse = successors.find((successor) => successor !== name && known.has(successor));
+    return inUse
+      ? line('warn', `${name} is paused, and ${inUse} is already in use. The change therefore pauses the whole tenant.`)
+      : line('info', `${name} is paused. Its hooks stay pending, also after a swap, until you resume delivery.`);
+  });
 }
 
 /**
@@ -193,6 +199,8 @@ function pluginForm(plugins, chosen, { kind, ...values }) {
 export async function sinkPicker(current) {
   /** @type {Plugin[]} */
   const plugins = [...(may('routes:read') ? (await get('plugins')).entries : []), CONFIGURED];
+  // A token that cannot read the plugins must still be able to keep the current one.
+  if (current.kind && !plugins.some(({ kind }) => kind === current.kind)) plugins.push({ kind: current.kind, summary: 'the current plugin', options: {} });
   const choices = plugins.map(({ kind, summary }) =>
     h('option', { value: kind, selected: kind === current.kind }, `${kind}: ${summary}`),
   );

@@ -83,6 +83,12 @@ function row(sink, tenant) {
   };
 }
 
+/** Of a thousand sinks few change in a second. The rows of the others show times that do. */
+const steadyRow = (sink, tenant) =>
+  condition(sink) === 'healthy'
+    ? { key: sink.name, version: JSON.stringify([sink, tenant]), build: () => row(sink, tenant) }
+    : row(sink, tenant);
+
 /** A column would be too narrow for the text of the last error, so it gets a row below its sink. */
 const reasonRow = ({ name, last_error: error }) =>
   error ? [{ key: `reason of ${name}`, is: 'excerpt', note: sentence(error.reason) }] : [];
@@ -125,7 +131,7 @@ export function sinks({ find = '', tenant: named, limit }, { redraw }) {
         h('section', { class: tenant ? 'hidden' : 'overview', 'aria-label': 'The last hour' }, !tenant && series && charts(series)),
         h('form', { class: 'filters', onsubmit, oninput }, fields),
         total
-          ? table('Sinks, the most urgent first', COLUMNS, shown.flatMap((sink) => [row(sink, tenant), ...reasonRow(sink)]))
+          ? table('Sinks, the most urgent first', COLUMNS, shown.flatMap((sink) => [steadyRow(sink, tenant), ...reasonRow(sink)]))
           : empty(find ? 'No sink matches.' : none),
         shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, tenant, limit: more }),
         shared.length > 0 && [h('h2', null, 'Shared sinks with pending hooks'), laneTable(shared)],

@@ -165,12 +165,14 @@ export async function deleteSource(id) {
   const withBacklog = { deliveries: 'dead_letter' };
   const preview = await send('DELETE', pathOf(id), { query: { ...withBacklog, dry_run: true } });
   const pending = preview.dead_lettered;
-  const backlog = `${preview.truncated ? 'At least ' : ''}${count(pending, 'pending hook')}`;
+  const backlog = `${preview.truncated ? 'at least ' : ''}${count(pending, 'pending hook')}`;
   ask({
     title: `Delete the source ${id}`,
     text: [
       'Its URL stops accepting hooks, and its secrets are deleted. Remove the webhook at the sender first.',
-      pending ? `${backlog} ${pending === 1 ? 'becomes a dead letter' : 'become dead letters'}.` : 'It has no pending hooks.',
+      pending
+        ? `All its pending hooks become dead letters, which only a replay to a target sink sends. It has ${backlog} now.`
+        : 'It has no pending hooks.',
     ],
     fields: warningLines(preview.warnings),
     go: 'Delete the source',

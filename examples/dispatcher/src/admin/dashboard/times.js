@@ -6,6 +6,7 @@ import { h } from './parts.js';
 
 /** @type {Record<string, number>} */
 const UNITS = { s: 1000, m: 60_000, min: 60_000, h: 3_600_000, d: 86_400_000 };
+const HALF_DAY = 12 * UNITS.h;
 const HELP = 'Enter a local time such as 22:00, 2026-03-01 or 2026-03-01 22:00, or an age such as 12h.';
 const REVERSED = 'This range ends before it begins. Enter a later Until, or an earlier Since.';
 const [FIRST_OF_DAY, LAST_OF_DAY] = ['00:00:00.000', '23:59:59.999'];
@@ -17,8 +18,8 @@ function localTime(ms) {
 }
 
 /**
- * Returns Unix milliseconds, or NaN. A time without a date is its first occurrence after `since` or,
- * without that, its latest one.
+ * Returns Unix milliseconds, or NaN. A start without a date is its latest occurrence. An end without a
+ * date follows `since` or, without that, is its nearest occurrence.
  * @param {string} text
  * @param {boolean} isEnd Whether it means the end of the day, minute or second that was typed.
  * @param {number} [since]
@@ -36,10 +37,10 @@ function parseTime(text, isEnd, since) {
   if (!localTime(parsed.getTime()).startsWith(date)) return NaN;
   if (day) return parsed.getTime();
 
-  const start = isEnd ? parseTime(`${date} ${clock}`, false) : parsed.getTime();
-  if (since && parsed.getTime() < since) parsed.setDate(parsed.getDate() + 1);
-  if (!since && start > now()) parsed.setDate(parsed.getDate() - 1);
-  return parsed.getTime();
+  const [before, same, after] = [-1, 0, 1].map((days) => new Date(parsed).setDate(parsed.getDate() + days));
+  const latest = now() + (isEnd ? HALF_DAY : 0);
+  if (since) return same < since && after <= latest ? after : same;
+  return [after, same].find((at) => at <= latest) ?? before;
 }
 
 /**
@@ -58,7 +59,9 @@ function read({ name, value, defaultValue, dataset }, since) {
  */
 export function readRange({ since: first, until: last }) {
   const since = first && read(first);
-  return { since, until: last && read(last, Number(since) || undefined) };
+  // Only an age has milliseconds, and it says nothing about the day of the end.
+  const start = since && Number(since) % UNITS.s === 0 ? Number(since) : undefined;
+  return { since, until: last && read(last, start) };
 }
 
 /** @param {HTMLFormElement} form */

@@ -11,6 +11,7 @@ const WITHOUT_PROVIDER = { none: 'accept every request', internal: 'no URL, for 
 const SECRET_INPUT = { type: 'password', autocomplete: 'new-password' };
 const UNCHANGED = 'unchanged';
 const KEEPS_SECRET = 'Leave it empty to keep it. Enter it again if anything but the sink changes.';
+const ROTATION = 'For a rotation. What you enter replaces all stored secrets, so repeat each one that is still in use.';
 
 /** @type {Record<string, { label: string, help: string }>} */
 const CREDENTIALS = {
@@ -53,9 +54,15 @@ const storedCredentials = (table, path = []) =>
 
     const input = credentialInput(name);
     const label = CREDENTIALS[name]?.label ?? [...path, name].join('.');
+    // The API does not tell how many secrets are stored.
+    const second = name === 'secret' && credentialInput(name);
     /** @param {Record<string, any>} definition */
-    const apply = (definition) => input.value && (path.reduce((inner, key) => inner[key], definition)[name] = input.value);
-    return [{ fields: field(label, input, KEEPS_SECRET), apply }];
+    function apply(definition) {
+      if (second?.value && !input.value) throw new Error(`Enter the ${label.toLowerCase()} too.`);
+      const entered = second?.value ? [input.value, second.value] : input.value;
+      if (entered) path.reduce((inner, key) => inner[key], definition)[name] = entered;
+    }
+    return [{ fields: [field(label, input, KEEPS_SECRET), second && field('Second secret', second, ROTATION)], apply }];
   });
 
 /**
@@ -67,7 +74,9 @@ const storedCredentials = (table, path = []) =>
 function newVerification(name, requires) {
   /** @param {SourceDefinition} definition */
   function apply(definition) {
-    for (const key of ['provider', 'verify', ...Object.keys(CREDENTIALS)]) delete definition[key];
+    // With a provider, `verify` has overrides of its settings.
+    if (definition.provider !== name) delete definition.verify;
+    for (const key of ['provider', ...Object.keys(CREDENTIALS)]) delete definition[key];
     if (!requires) delete definition.on_verify_failure;
     Object.assign(definition, requires ? { provider: name } : { verify: { type: name } });
   }
