@@ -48,7 +48,7 @@ function fill(parent, fresh) {
     }
     if (old === at) at = at.nextSibling;
     else parent.insertBefore(old, at);
-    if (!next.build || next.dataset.version !== old.dataset.version) update(old, built(next));
+    if (!next.build || next.dataset.version !== old.dataset.version) update(old, next.build?.() ?? next);
   }
   while (at) {
     const gone = at;
