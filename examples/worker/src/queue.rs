@@ -120,6 +120,7 @@ mod tests {
     use dispatch_api::consume::{
         Observer as _, Source, SourceError, SourceRegistry, Subscription, SubscriptionPlan,
     };
+    use dispatch_api::message::Format;
     use dispatch_api::plugin::HostServices;
     use sink_testkit::doubles::MemoryQueue;
     use tokio::time::Instant;
@@ -171,6 +172,7 @@ mod tests {
         let (queue, all, stop) = (MemoryQueue::new(), Health::default(), Stop::new());
         queue.send("a hook").await.unwrap();
         let mut source = source_at("127.0.0.1:1");
+        source.format = Format::Raw;
         let pause = source.settings.max_pause;
         source.queue.source = Arc::new(DeniedUntil(Instant::now() + pause / 2, queue.clone()));
         let (health, _other) = (all.add("hooks"), all.add("orders"));

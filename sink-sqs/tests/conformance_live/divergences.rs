@@ -32,7 +32,13 @@ const ELASTICMQ_FIFO_BATCHED: &[Divergence] = &[
     },
 ];
 
-const MOTO_FIFO: &[Divergence] = &[Divergence {
-    case: "the_receipt_of_a_repeat_names_the_first",
-    reason: "moto answers a repeat with a new message id, the service with that of the first",
-}];
+const MOTO_FIFO: &[Divergence] = &[
+    Divergence {
+        case: "the_receipt_of_a_repeat_names_the_first",
+        reason: "moto answers a repeat with a new message id, the service with that of the first",
+    },
+    Divergence {
+        case: "order_outlives_a_handover",
+        reason: "moto hands out a later message of a group while an earlier one is in flight",
+    },
+];
