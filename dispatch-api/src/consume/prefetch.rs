@@ -20,8 +20,9 @@ const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
 const MIN_ATTEMPTS: u32 = 3;
 /// Slow handlers and throttles are likely to recur.
 const PAUSE: Duration = Duration::from_secs(300);
-/// At a higher rate, concurrent receives mostly wait for each other, and more of them lower the rate.
-const MAX_CONCURRENT_RATE: f64 = 20_000.0;
+/// Concurrent receives that saturate the client lengthen the round trip, which would call for still more
+/// of them. Aiming at no more than this rate ends that feedback, which cost a quarter of the rate on SQS.
+const MAX_CONCURRENT_RATE: f64 = 10_000.0;
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -154,8 +155,8 @@ mod tests {
         for (max_receive, handler_time, round_trip, expected) in [
             (10, micros(1), micros(500), 0..1),
             (0, micros(1), micros(500), 576..577),
-            (10, micros(1), micros(20_000), 576..577),
-            (10, micros(4_000), micros(1_500), 47..49),
+            (10, micros(1), micros(40_000), 576..577),
+            (10, micros(10_000), micros(1_500), 19..20),
         ] {
             let broker = Properties {
                 max_receive: NonZeroUsize::new(max_receive),
