@@ -135,7 +135,9 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// have ended, and the groups are handled until then, so that a restart does not pause them. A group
 /// is released sooner if less than a second plus twice its last handler's time remains. A
 /// [last attempt](super::Received::is_last_attempt) that a release would dead-letter is handled
-/// instead, which can prolong the shutdown until its deadline.
+/// instead, which can prolong the shutdown until its deadline. If prefetched last attempts are still
+/// waiting for a handler in the second half of the grace period, the consumer cancels the running
+/// handlers early, in time for each of those messages to start.
 ///
 /// No handler starts after the deadline. At that time, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have

@@ -183,6 +183,9 @@ impl<H: Handler> Driver<H> {
         let mut deliveries = self.deliveries();
         deliveries.set_sleep(None);
         deliveries.advance(now);
+        if deliveries.take_interruption(now) {
+            self.workers.interrupt();
+        }
         let limit = deliveries.source_limit();
         self.workers.carry_out(&self.deliveries, deliveries, now);
 
@@ -239,7 +242,7 @@ impl<H: Handler> Driver<H> {
             self.subscription.begin_shutdown();
             self.log_stop(deadline.saturating_duration_since(now));
         }
-        self.deliveries().stop_by(deadline);
+        self.deliveries().stop_by(deadline, now);
 
         if now < deadline {
             self.phase = Phase::Stopping;

@@ -113,7 +113,7 @@ impl Prefetch {
 
     pub(super) fn received(&mut self, message: &Received) {
         self.message_bytes = self.message_bytes.max(message.body().len());
-        // A stop would dead-letter a last attempt that is still waiting for a handler, so the
+        // A crash would dead-letter a last attempt that is still waiting for a handler, so the
         // prefetching ends one attempt earlier.
         let next_attempt = message.redelivery_count().unwrap_or(1).saturating_add(1);
         if self.attempt_limit.is_reached_by(next_attempt) {

@@ -139,7 +139,7 @@ pub struct ConsumerReport {
     pub dead_lettered: u64,
     /// Deliveries released without being handled.
     pub given_back: u64,
-    /// Deliveries released because their handler was still running at the deadline.
+    /// Deliveries released because a shutdown cancelled their handler.
     pub abandoned: u64,
     /// Settlements of any kind that are not known to have taken effect.
     pub unsettled: u64,

@@ -23,7 +23,7 @@ pub(super) enum Disposition {
     Handled,
     /// Released without starting a handler.
     GivenBack,
-    /// Released at the shutdown deadline.
+    /// Released because a shutdown cancelled its handler.
     Abandoned,
 }
 

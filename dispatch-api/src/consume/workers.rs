@@ -51,9 +51,9 @@ pub(super) struct Workers<H> {
     is_single_threaded: bool,
     is_closed: AtomicBool,
     is_abandoned: AtomicBool,
-    /// Wakes the tasks at the shutdown deadline. This is not a `watch` channel, which would wake
-    /// the tasks in a random order, so that a seeded run could not be reproduced.
-    abandoned: Notify,
+    /// Wakes the tasks at an interruption and at the shutdown deadline. This is not a `watch` channel,
+    /// which would wake the tasks in a random order, so that a seeded run could not be reproduced.
+    interrupted: Notify,
 }
 
 /// A settlement that has been started.
@@ -70,10 +70,15 @@ pub(super) fn lock(deliveries: &Mutex<Deliveries>) -> MutexGuard<'_, Deliveries>
 }
 
 impl<H> Workers<H> {
+    /// Cancels the handlers that are running.
+    pub(super) fn interrupt(&self) {
+        self.interrupted.notify_waiters();
+    }
+
     /// Cancels the handlers, and starts the timeout of the settlements.
     pub(super) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::SeqCst);
-        self.abandoned.notify_waiters();
+        self.interrupt();
     }
 
     /// Cancels the handlers of a consumer that has been dropped, and starts no others.
@@ -87,10 +92,16 @@ impl<H> Workers<H> {
         self.deliveries.upgrade().filter(|_| !is_closed)
     }
 
-    async fn abandoned(&self) {
-        let abandoned = self.abandoned.notified();
+    async fn interrupted(&self) {
+        let interrupted = self.interrupted.notified();
         if !self.is_abandoned.load(Ordering::SeqCst) {
-            abandoned.await;
+            interrupted.await;
+        }
+    }
+
+    async fn abandoned(&self) {
+        while !self.is_abandoned.load(Ordering::SeqCst) {
+            self.interrupted().await;
         }
     }
 }
@@ -124,7 +135,7 @@ impl<H: Handler> Workers<H> {
             is_single_threaded: Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread,
             is_closed: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
-            abandoned: Notify::new(),
+            interrupted: Notify::new(),
         });
 
         let finishing = Self::finish_settlements(Arc::downgrade(&workers), settlements);
@@ -301,13 +312,13 @@ impl<H: Handler> Workers<H> {
         Some((started?, has_woken))
     }
 
-    /// Returns the handler's result, or `None` if it was cancelled at the shutdown deadline.
+    /// Returns the handler's result, or `None` if a shutdown has cancelled it.
     async fn handle(&self, received: &Received) -> Option<Settlement> {
         let handling = async {
             tokio::select! {
                 biased;
                 settlement = self.run_handler(received) => Some(settlement),
-                () = self.abandoned() => None,
+                () = self.interrupted() => None,
             }
         };
         // Dropping a handler's future can panic too.

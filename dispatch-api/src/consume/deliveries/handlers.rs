@@ -25,7 +25,7 @@ pub(in crate::consume) struct Started {
 /// A delivery whose handler has ended.
 pub(in crate::consume) struct Handled {
     pub(in crate::consume) started: Started,
-    /// `None` if the handler was cancelled at the shutdown deadline.
+    /// `None` if a shutdown has cancelled the handler.
     pub(in crate::consume) settlement: Option<Settlement>,
     pub(in crate::consume) ran: Duration,
 }

@@ -14,6 +14,7 @@
 //! This state machine has no I/O. [`Workers`](super::workers::Workers) carries out its decisions.
 
 mod handlers;
+mod last_attempts;
 mod receives;
 mod releases;
 mod results;
@@ -26,6 +27,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 pub(super) use self::handlers::{Handled, Started};
+use self::last_attempts::Shutdown;
 use super::batches::Batches;
 use super::breaker::Breaker;
 use super::failed_groups::FailedGroups;
@@ -99,8 +101,7 @@ pub(super) struct Deliveries {
     is_limit_delegated: bool,
     started_receives: u64,
     ended_receives: u64,
-    /// The deadline of the shutdown, once that has begun.
-    deadline: Option<Instant>,
+    shutdown: Option<Shutdown>,
     /// `None` while the consumer's loop is running, or has been woken.
     sleep: Option<Sleep>,
     /// Whether a settlement has failed, which may have changed the subscription's status.
@@ -141,7 +142,7 @@ impl Deliveries {
             is_limit_delegated: false,
             started_receives: 0,
             ended_receives: 0,
-            deadline: None,
+            shutdown: None,
             sleep: None,
             has_failed_settlement: false,
             tally: Tally::new(),
@@ -192,7 +193,12 @@ impl Deliveries {
         let is_limited = |rate: &&TokenBucket| !self.ready.is_empty() && rate.tokens(now) == 0;
         let next_token = self.rate.as_ref().filter(is_limited);
         let next_token = next_token.map(|rate| rate.time_of(1, now));
-        let timers = [next_token, self.breaker.next_timer(), self.review_at];
+        let timers = [
+            next_token,
+            self.breaker.next_timer(),
+            self.review_at,
+            self.next_interruption(),
+        ];
         timers.into_iter().flatten().min()
     }
 
@@ -247,14 +253,11 @@ impl Deliveries {
     }
 
     fn is_stopping(&self) -> bool {
-        self.deadline.is_some()
+        self.shutdown.is_some()
     }
 
     fn make_ready(&mut self, group: Option<Bytes>, delivery: Box<dyn Delivery>, now: Instant) {
-        // The deadline of a shutdown would dead-letter a last attempt that is still waiting.
-        let is_urgent = delivery.received().is_last_attempt()
-            && self.broker.release_is_attempt
-            && self.broker.order != GroupOrder::LockedInBatches
+        let is_urgent = self.is_urgent(delivery.received())
             && self.handlers + self.ready.len() >= self.concurrency.get();
 
         let ready = Ready {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Deliveries, Ready};
+use super::{Deliveries, Ready, Shutdown};
 use crate::consume::settling::{Disposition, Group, Settling};
 use crate::contract::source::delivery::{Delivery, Settlement};
 use crate::contract::source::properties::GroupOrder;
@@ -16,8 +16,11 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Deliveries {
     /// Begins the shutdown, or moves its deadline.
-    pub(in crate::consume) fn stop_by(&mut self, deadline: Instant) {
-        if self.deadline.replace(deadline).is_none() {
+    pub(in crate::consume) fn stop_by(&mut self, deadline: Instant, now: Instant) {
+        if self.shutdown.is_some_and(|it| it.deadline == deadline) {
+            return;
+        }
+        if (self.shutdown.replace(Shutdown::new(deadline, now))).is_none() {
             self.give_back_waiting();
         }
     }

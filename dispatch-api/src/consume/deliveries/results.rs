@@ -26,7 +26,7 @@ impl Deliveries {
 
         if let Some(Group::Handling(name) | Group::Batched(name)) = &settling.group {
             self.end_followers(name);
-            if (self.deadline).is_some_and(|deadline| deadline < now + 2 * ran + STOP_MARGIN) {
+            if (self.shutdown).is_some_and(|it| it.deadline < now + 2 * ran + STOP_MARGIN) {
                 self.give_back_waiting_of(name);
             }
         }

@@ -13,7 +13,7 @@ use dispatch_api::consume::{
 };
 use dispatch_api::routes::RateLimit;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::redrive_queue::{Kind, RedriveQueue};
 use super::support::{self, Log, SECOND, Scripted, Step, settings};
@@ -161,6 +161,68 @@ async fn a_rolling_restart_dead_letters_no_unhandled_message() {
         running.await.unwrap();
 
         assert_eq!(unhandled_dead_letters(&queue, &log), [0; 0], "seed {seed}");
+    }
+}
+
+/// Each consumer meets the released messages behind a backlog, when it is already prefetching.
+#[tokio::test(start_paused = true)]
+async fn repeated_stops_during_long_jobs_dead_letter_no_unhandled_message() {
+    let arrivals = Vec::from_iter((0..2_400_u32).map(|number| match number.checked_sub(400) {
+        None => Duration::ZERO,
+        Some(later) => 40 * SECOND * (later / 250) + 38 * SECOND,
+    }));
+
+    for seed in 0..20 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let attempts = random.choice([3, 5]).unwrap();
+        let long_jobs = random.choice([HANDLERS, 3 * HANDLERS, 60]).unwrap();
+        let queue = RedriveQueue::new(Kind::RetriesLast, attempts, &arrivals, seed);
+        let log = Log::default();
+
+        for _ in 0..8 {
+            let next_start = Instant::now() + 40 * SECOND;
+            let (stop, running) = start(&queue, turning_slow(&log, long_jobs, 60 * SECOND));
+            sleep(SECOND).await;
+            stop.by(Instant::now() + SECOND * random.choice([1, 25]).unwrap());
+            assert!(running.await.unwrap().is_complete(), "seed {seed}");
+            sleep_until(next_start).await;
+        }
+
+        assert_eq!(unhandled_dead_letters(&queue, &log), [0; 0], "seed {seed}");
+        assert_eq!(log.get().max_running, HANDLERS, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_cancels_handlers_early_only_for_a_waiting_last_attempt() {
+    for (job, messages, acked) in [
+        (24_900 * MILLI, &["job", "quick"][..], &["job"][..]),
+        (23 * SECOND, &["last", "last job"], &["last job", "last"]),
+        (60 * SECOND, &["last", "last job"], &["last"]),
+        (60 * SECOND, &["last", "last job", "last job"], &["last"]),
+    ] {
+        // The step returns more messages than were requested, as if they were prefetched. The last
+        // attempt that arrives last starts first.
+        let step = Step::ReturnsAfter(
+            Duration::ZERO,
+            messages.iter().map(|id| (*id, None)).collect(),
+        );
+        let subscription = Scripted::unordered([step]);
+        let handler = move |received: Received| async move {
+            sleep(if received.id().ends_with("job") {
+                job
+            } else {
+                MILLI
+            })
+            .await;
+            Settlement::Ack
+        };
+        let (stop, running) = support::start(&subscription, settings(1), handler);
+
+        sleep(MILLI).await;
+        stop.by(Instant::now() + 25 * SECOND);
+        assert!(running.await.unwrap().is_complete(), "{messages:?}");
+        assert_eq!(subscription.settled(Settlement::Ack), acked, "{messages:?}");
     }
 }
 
