@@ -138,14 +138,18 @@ async function replayDeletedTenant({ shop, field, press, visit, inDialog }) {
   await shop.addTenant('hooli');
   await shop.deadLetters('hooli', 2);
   const minute = new Date().toLocaleTimeString('en-GB', { timeZone: 'Europe/Berlin', timeStyle: 'short' });
+  const day = new Date().toLocaleDateString('sv', { timeZone: 'Europe/Berlin' });
   await shop.api('DELETE', 'tenants/hooli');
   await shop.api('PUT', 'tenants/hooli/sinks?reuse=true', { sinks: ['orders'] });
   await shop.order(1, 'hooli/shop');
 
   await visit('#hooks?tenant=hooli&since=1h');
   await press('Replay a time range …');
-  await field('Until').fill(minute);
+  await field('Until').fill(day);
   await field('Target sink').fill('refunds');
+  await press('Count');
+  await inDialog('covers two tenants with this name');
+  await field('Until').fill(minute);
   await press('Count');
   await inDialog('Replaying 2 hooks to refunds');
 }

@@ -1,5 +1,7 @@
 //! `/v1/replays`.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use axum::Json;
 use axum::http::StatusCode;
 use dispatch_api::message::EnvelopeId;
@@ -14,7 +16,7 @@ use crate::admin::types::{
 };
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
-use crate::model::{Filter, Lives as _, NewReplay, ReplayChange, ReplayStart, Tenant};
+use crate::model::{Filter, Life, Lives as _, NewReplay, ReplayChange, ReplayStart, Tenant};
 use crate::reload::{Missing, Subject};
 
 const DEFAULT_RATE: i64 = 1_000;
@@ -115,9 +117,10 @@ async fn read_directed(
     filter.default_to_all_time();
     let until_begins = resolve_time("until", filter.until.clone(), operator.now())?;
     let mut filter = filter.resolve(operator.now())?;
-    if let Some(owner) = operator.live.owner_of_sink(&options.to).await? {
+    let owner = operator.live.owner_of_sink(&options.to).await?;
+    if let Some(owner) = &owner {
         let tenant = filter.tenant.get_or_insert_with(|| owner.clone());
-        if *tenant != owner {
+        if tenant != owner {
             return Err(ApiError::field(
                 "to",
                 &format!("this sink takes only the hooks of the tenant `{owner}`"),
@@ -138,6 +141,8 @@ async fn read_directed(
         // The day or the second of a deletion selects the deleted tenant, and never its successor.
         if until_begins.is_some_and(|at| !life.has_time(at)) {
             filter.until = filter.until.min(life.began_after());
+        } else if until_begins.is_some() && owner.is_none() {
+            check_one_life(life, &filter)?;
         }
         if !life.is_preceded_by(&filter) {
             filter = Tenant { name, life }.restrict(filter);
@@ -150,6 +155,29 @@ async fn read_directed(
         max_lag_ms: options.max_lag_ms,
     };
     Ok(Filtered { filter, options })
+}
+
+/// Rejects a range that ends after a deletion and begins before it. The operator may mean the deleted
+/// tenant, and the target would then receive the hooks of its successor.
+fn check_one_life(life: Life, filter: &Filter) -> ApiResult<()> {
+    let begins_before = |deletion: &i64| filter.since.is_none_or(|since| since <= *deletion);
+    let Some(deletion) = life
+        .began_after()
+        .filter(|_| filter.id.is_none())
+        .filter(begins_before)
+    else {
+        return Ok(());
+    };
+
+    let time = UNIX_EPOCH + Duration::from_millis(deletion.unsigned_abs());
+    let time = humantime::format_rfc3339_seconds(time);
+    Err(ApiError::field(
+        "until",
+        &format!(
+            "the range covers two tenants with this name; end it at {time} for the one that was \
+             deleted then, or begin it later for the current one"
+        ),
+    ))
 }
 
 fn parse_request(fields: &Fields, now: i64) -> ApiResult<Filtered<Filter, ReplayOptions>> {

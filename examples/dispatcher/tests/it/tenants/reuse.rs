@@ -378,6 +378,27 @@ async fn a_replay_until_the_day_of_a_deletion_sends_only_the_hooks_of_the_predec
     host.send("acme/shop", "of the successor").await;
     host.expect("new", &["of the successor"]).await;
 
+    let later = "2999-01-01";
+    for (replay, status) in [
+        (json!({"to": "main", "tenant": "acme", "until": later}), 400),
+        (
+            json!({"to": "main", "tenant": "acme", "since": "1h", "until": later}),
+            400,
+        ),
+        (json!({"to": "main", "tenant": "acme", "since": "1h"}), 200),
+        (
+            json!({"to": "main", "tenant": "acme", "since": later, "until": later}),
+            200,
+        ),
+        (
+            json!({"to": "acme:out", "since": "1h", "until": later}),
+            200,
+        ),
+    ] {
+        host.call(Method::POST, "/v1/replays/preview", replay, status)
+            .await;
+    }
+
     let replay = json!({"to": "main", "tenant": "acme", "until": day});
     host.call(Method::POST, "/v1/replays", replay, 202).await;
 
