@@ -123,6 +123,20 @@ async fn an_internal_source_receives_enqueued_hooks() {
     let enqueue = "SELECT dispatch.enqueue('app', 'any', 'enqueued'::text)";
     db.batch_execute(enqueue).await.unwrap();
     host.expect("main", &["enqueued"]).await;
+
+    // Consumers tell it from a hook that anyone may have posted.
+    host.send("shop", "posted").await;
+    host.expect("main", &["enqueued", "posted"]).await;
+    let statuses = host
+        .sqs
+        .messages("main")
+        .unwrap()
+        .into_iter()
+        .map(|stored| {
+            let message: Value = serde_json::from_str(&stored.body).unwrap();
+            message["verification"]["status"].clone()
+        });
+    assert_eq!(Value::from_iter(statuses), json!([null, "skipped"]));
 }
 
 async fn a_placeholder_is_no_secret() {
