@@ -21,7 +21,7 @@ MAX_DECOMPRESSED_BYTES = 25_000_000
 webhook = Webhook(os.environ["HOOKS_SECRET"])
 app = Flask(__name__)
 # At least the dispatcher's http.max_body_bytes.
-app.config["MAX_CONTENT_LENGTH"] = 25_000_000
+app.config["MAX_CONTENT_LENGTH"] = 25 << 20
 
 
 def apply(db: psycopg.Connection, event: dict[str, Any]) -> None:

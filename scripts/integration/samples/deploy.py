@@ -156,8 +156,8 @@ async def send_through_proxy(bed: Testbed, node: Node) -> None:
     authority.configure_trust(tls)
     origin = await start_tls_proxy(bed, node, authority)
 
-    # Above the default limits of both nginx and the dispatcher.
-    hook = Hook("default", body=b" " * 9_000_000 + b"{}")
+    # The largest hook that GitHub sends.
+    hook = Hook("default", body=b"{}".rjust(25_000_000))
     bed.ledger.record_send(hook)
     signature = hmac.new(SECRETS["GITHUB_SECRET"].encode(), hook.body, "sha256")
     headers = {

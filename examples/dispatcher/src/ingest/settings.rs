@@ -23,7 +23,7 @@ pub(crate) struct RawHttp {
     /// The base URL at which senders reach this listener, such as `https://hooks.example.com`.
     /// Required by sources whose signature covers the URL. Default: none.
     public_url: Option<String>,
-    /// The largest request body in bytes, 1 to 128 MiB. Default: 8,000,000.
+    /// The largest request body in bytes, 1 to 128 MiB. Default: 25 MiB.
     max_body_bytes: Option<usize>,
     /// The maximum number of open connections, 1 to 1,000,000. At the limit, the one that has been
     /// idle longest is closed for a new one. The limit of open files can reduce it to between a quarter
@@ -50,7 +50,7 @@ pub struct HttpSettings {
     pub prefix: String,
     /// The part of a source's public URL that precedes `prefix`, without a trailing slash.
     pub public_url: Option<String>,
-    /// The maximum size of a request body, in bytes. Default: 8,000,000.
+    /// The maximum size of a request body, in bytes. Default: 25 MiB.
     pub max_body_bytes: usize,
     /// The maximum total size of the bodies of all requests in flight, in bytes. Default: 256 MiB.
     pub max_memory: usize,
@@ -73,7 +73,8 @@ impl Default for HttpSettings {
             address: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 4000)),
             prefix: "/webhooks".to_owned(),
             public_url: None,
-            max_body_bytes: 8_000_000,
+            // GitHub sends up to 25 MB, and does not retry a rejected hook.
+            max_body_bytes: 25 << 20,
             max_memory: 256 << 20,
             max_connections: 20_000,
             body_timeout: Duration::from_secs(30),
