@@ -104,7 +104,7 @@ class Destination:
         port = bed.reserve_port()
         url = f"{'https' if tls else 'http'}://{HOST}:{port}"
         destination = cls(bed, url, behavior or Behavior())
-        app = web.Application(client_max_size=16 << 20)
+        app = web.Application(client_max_size=32 << 20)
         app.router.add_post("/{address}", destination._handle_http)
         app.router.add_post("/", destination._handle_sqs)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
