@@ -136,8 +136,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// is released sooner if less than a second plus twice its last handler's time remains. A
 /// [last attempt](super::Received::is_last_attempt) that a release would dead-letter is handled
 /// instead, which can prolong the shutdown until its deadline. If prefetched last attempts are still
-/// waiting for a handler in the second half of the grace period, the consumer cancels the running
-/// handlers early, in time for each of those messages to start.
+/// waiting for a handler in the second half of the grace period, the consumer cancels as many running
+/// handlers early as it takes for each of those messages to start.
 ///
 /// No handler starts after the deadline. At that time, running handlers and open receives are dropped, and the deliveries are
 /// released. On SQS and NATS, the released messages stay hidden until the dropped receives have
@@ -147,6 +147,14 @@ pub struct Consumer {
     pub(super) shared: Shared,
     pub(super) grace_period: Duration,
     pub(super) many_per_key: bool,
+}
+
+/// Keeps a shutdown from cancelling handlers before its deadline, for handlers that end their own work.
+/// The grace period must exceed the handlers' timeout, so that a prefetched last attempt can start.
+#[must_use]
+pub fn without_early_cancellation(mut consumer: Consumer) -> Consumer {
+    consumer.shared.cancels_early = false;
+    consumer
 }
 
 impl Consumer {

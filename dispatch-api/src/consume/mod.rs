@@ -3,7 +3,7 @@
 mod batch_handler;
 mod batches;
 mod breaker;
-mod consumer;
+pub(crate) mod consumer;
 mod deliveries;
 mod driver;
 mod failed_groups;

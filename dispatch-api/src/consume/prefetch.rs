@@ -45,7 +45,7 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    pub(super) fn new(broker: Properties, handlers: usize) -> Self {
+    pub(super) fn new(broker: Properties, handlers: usize, cancels_early: bool) -> Self {
         let has_spare_attempts = match broker.attempt_limit {
             AttemptLimit::Unknown => false,
             AttemptLimit::Unlimited => true,
@@ -54,19 +54,25 @@ impl Prefetch {
         let is_safe = has_spare_attempts || !broker.release_is_attempt;
         // Each free handler already requests a whole batch.
         let is_needed = broker.order != GroupOrder::LockedInBatches;
-        let max = handlers.saturating_mul(MAX_PER_HANDLER * usize::from(is_safe && is_needed));
+        let attempt_limit = match broker.release_is_attempt {
+            true => broker.attempt_limit,
+            false => AttemptLimit::Unlimited,
+        };
+        let per_handler = match attempt_limit {
+            _ if !is_safe || !is_needed => 0,
+            // A shutdown then waits for each handler only once, and must start every last attempt.
+            AttemptLimit::Max(_) if !cancels_early => 1,
+            _ => MAX_PER_HANDLER,
+        };
 
         Self {
             handlers,
-            max,
+            max: handlers.saturating_mul(per_handler),
             max_rate: match broker.max_receive {
                 Some(_) => MAX_CONCURRENT_RATE,
                 None => f64::INFINITY,
             },
-            attempt_limit: match broker.release_is_attempt {
-                true => broker.attempt_limit,
-                false => AttemptLimit::Unlimited,
-            },
+            attempt_limit,
             handler_time: None,
             round_trip: None,
             message_bytes: 0,
@@ -163,7 +169,7 @@ mod tests {
                 attempt_limit: AttemptLimit::Unlimited,
                 ..Properties::default()
             };
-            let mut prefetch = Prefetch::new(broker, 64);
+            let mut prefetch = Prefetch::new(broker, 64, true);
             prefetch.receive_ended(10, 10, round_trip);
             for _ in 0..1_000 {
                 prefetch.handler_ended(handler_time, true, Instant::now());

@@ -21,6 +21,9 @@ pub(super) struct Shared {
     pub(super) followers: Option<Arc<Followers>>,
     /// The limit that a batch handler passes to `Subscription::limit_unsettled`.
     pub(super) source_limit: Option<usize>,
+    /// Whether a shutdown may cancel handlers before its deadline. It must not if their work
+    /// continues after their futures are dropped.
+    pub(super) cancels_early: bool,
 }
 
 impl Shared {
@@ -32,6 +35,7 @@ impl Shared {
             has_call_timed_out: watch::Sender::new(false),
             followers: None,
             source_limit: None,
+            cancels_early: true,
         }
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn lock(deliveries: &Mutex<Deliveries>) -> MutexGuard<'_, Deliveries>
 }
 
 impl<H> Workers<H> {
-    /// Cancels the handlers that are running.
+    /// Lets each running handler find out whether it is cancelled.
     pub(super) fn interrupt(&self) {
         self.interrupted.notify_waiters();
     }
@@ -96,6 +96,17 @@ impl<H> Workers<H> {
         let interrupted = self.interrupted.notified();
         if !self.is_abandoned.load(Ordering::SeqCst) {
             interrupted.await;
+        }
+    }
+
+    /// Completes at the shutdown deadline, or when an interruption has selected this handler.
+    async fn cancelled(&self, received: &Received) {
+        let is_selected = |it: Arc<Mutex<Deliveries>>| lock(&it).take_cancellation(received);
+        self.interrupted().await;
+        while !self.is_abandoned.load(Ordering::SeqCst)
+            && !self.deliveries().is_some_and(is_selected)
+        {
+            self.interrupted().await;
         }
     }
 
@@ -318,7 +329,7 @@ impl<H: Handler> Workers<H> {
             tokio::select! {
                 biased;
                 settlement = self.run_handler(received) => Some(settlement),
-                () = self.interrupted() => None,
+                () = self.cancelled(received) => None,
             }
         };
         // Dropping a handler's future can panic too.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::without_early_cancellation;
 use dispatch_api::claim::ClaimCheck;
 use dispatch_api::consume::{Consumer, Stop};
 use host_common::terminal::{self, tell};
@@ -67,6 +68,8 @@ pub(crate) async fn consume(
     );
     let reporter = Arc::new(reporter);
     let consumer = Consumer::new(settings).with_observer(Arc::clone(&reporter) as _);
+    // A command outlives its handler's future, and must have ended before its message is released.
+    let consumer = without_early_cancellation(consumer);
 
     let runner = source.command.clone().map(|command| Runner {
         command,

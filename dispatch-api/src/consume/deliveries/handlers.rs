@@ -97,6 +97,7 @@ impl Deliveries {
         self.active += 1;
         let received = delivery.received().clone();
         received.set_max_attempts(self.max_attempts().unwrap_or(0));
+        self.handled_last_attempts += usize::from(received.is_last_attempt());
         let ticket = self.breaker.start(&received, self.broker);
         if let Some(name) = &group {
             self.offer_followers(name, now);

@@ -94,6 +94,9 @@ pub(super) struct Deliveries {
     workers: usize,
     /// The number of running handlers.
     handlers: usize,
+    /// How many of the running handlers have a last attempt.
+    handled_last_attempts: usize,
+    cancels_early: bool,
     /// The number of groups that wait for a settlement before their next handler.
     settling_groups: usize,
     source_limit: Option<usize>,
@@ -121,7 +124,7 @@ impl Deliveries {
             broker,
             planned_attempts,
             intake: Intake::new(broker),
-            prefetch: Prefetch::new(broker, settings.concurrency.get()),
+            prefetch: Prefetch::new(broker, settings.concurrency.get(), consumer.cancels_early),
             rate: settings.rate_limit.map(|it| TokenBucket::new(it, now)),
             breaker: Breaker::new(settings.breaker_limit),
             streaks: Streaks::default(),
@@ -137,6 +140,8 @@ impl Deliveries {
             active: 0,
             workers: 0,
             handlers: 0,
+            handled_last_attempts: 0,
+            cancels_early: consumer.cancels_early,
             settling_groups: 0,
             source_limit: consumer.source_limit,
             is_limit_delegated: false,
@@ -154,7 +159,7 @@ impl Deliveries {
     pub(super) fn use_subscription(&mut self, broker: Properties) {
         self.broker = normalized(broker);
         self.intake = Intake::new(self.broker);
-        self.prefetch = Prefetch::new(self.broker, self.concurrency.get());
+        self.prefetch = Prefetch::new(self.broker, self.concurrency.get(), self.cancels_early);
     }
 
     pub(super) fn handlers(&self) -> usize {

@@ -18,6 +18,7 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 impl Deliveries {
     pub(in crate::consume) fn handler_ended(&mut self, handled: Handled, now: Instant) {
         self.handlers -= 1;
+        self.handled_last_attempts -= usize::from(handled.started.received.is_last_attempt());
         self.active -= 1;
         let is_failure = self.judge(&handled, now);
         let ran = handled.ran;

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::__private::without_early_cancellation;
 use dispatch_api::consume::{
     Consumer, ConsumerHealth, ConsumerReport, Handler, Received, Settlement, Stop,
 };
@@ -223,6 +224,56 @@ async fn a_stop_cancels_handlers_early_only_for_a_waiting_last_attempt() {
         stop.by(Instant::now() + 25 * SECOND);
         assert!(running.await.unwrap().is_complete(), "{messages:?}");
         assert_eq!(subscription.settled(Settlement::Ack), acked, "{messages:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_cancels_only_as_many_handlers_as_needed_and_spares_last_attempts() {
+    // The second receive exceeds the one free handler, so `last 2` has to wait behind `last 3`.
+    let subscription = Scripted::unordered([
+        Step::Returns(vec![("last 1", None), ("job", None), ("job", None)]),
+        Step::ReturnsAfter(
+            MILLI,
+            vec![("unstarted", None), ("last 2", None), ("last 3", None)],
+        ),
+    ]);
+    let (stop, running) = support::start(
+        &subscription,
+        settings(4),
+        |received: Received| async move {
+            sleep(if received.id() == "last 2" {
+                MILLI
+            } else {
+                24_900 * MILLI
+            })
+            .await;
+            Settlement::Ack
+        },
+    );
+
+    sleep(2 * MILLI).await;
+    stop.by(Instant::now() + 25 * SECOND);
+    assert!(running.await.unwrap().is_complete());
+    let mut acked = subscription.settled(Settlement::Ack);
+    acked.sort();
+    assert_eq!(acked, ["job", "last 1", "last 2", "last 3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_early_cancellation_all_prefetched_messages_start_in_one_turn() {
+    for kind in KINDS {
+        let (queue, log, stop) = (backlog(kind, 3, 400, 1), Log::default(), Stop::new());
+        let consumer = without_early_cancellation(Consumer::new(settings(HANDLERS)));
+        let handler = turning_slow(&log, 100, 2 * SECOND);
+        let mut running = pin!(consumer.run(Arc::new(queue), handler, stop.clone()));
+        while log.get().begun.len() < 300 + HANDLERS {
+            timeout(MILLI, &mut running).await.unwrap_err();
+        }
+
+        stop.by(Instant::now() + 3 * SECOND);
+        let report = running.await;
+        assert_eq!(report.given_back, 0, "{kind:?}");
+        assert!(report.abandoned > 0, "{kind:?}: nothing was prefetched");
     }
 }
 
