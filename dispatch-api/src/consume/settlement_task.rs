@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::Notify;
+use tokio::task::coop::unconstrained;
 
 use super::settling::Done;
 
@@ -57,9 +58,11 @@ impl Settlements {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.extend(new);
 
+        // Tokio wakes a future that has exceeded the task's budget only when this thread is idle, so a
+        // handler that blocks the thread would hold up the settlement.
         let mut completed = Vec::new();
         while let Poll::Ready(Some(done)) =
-            running.poll_next_unpin(&mut Context::from_waker(&waker))
+            unconstrained(running.next()).poll_unpin(&mut Context::from_waker(&waker))
         {
             completed.push(done);
         }

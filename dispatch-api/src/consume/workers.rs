@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, poll_immediate};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
-use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
@@ -292,7 +291,6 @@ impl<H: Handler> Workers<H> {
             if self.is_single_threaded || has_waited || has_woken || now - began >= MAX_TURN {
                 return Some(());
             }
-            consume_budget().await;
             now = Instant::now();
         }
     }
