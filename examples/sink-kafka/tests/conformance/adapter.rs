@@ -215,7 +215,11 @@ pub(crate) fn of_source() -> Profile {
 
 /// Returns the profile of a source that retries in place, as a worker's does.
 pub(crate) fn of_source_in_place() -> Profile {
-    let mut profile = of_source().with_capabilities([Capability::SingleRetry, Capability::Delay]);
+    let mut profile = of_source().with_capabilities([
+        Capability::SingleRetry,
+        Capability::Delay,
+        Capability::SourceProxy,
+    ]);
     profile.capabilities.remove(&Capability::Copies);
     IN_PLACE.clone_into(&mut profile.mode);
     profile
