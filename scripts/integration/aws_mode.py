@@ -66,9 +66,14 @@ def run(name: str, arguments: list[str], status: int, interrupt: bool = False) -
 
 if __name__ == "__main__":
     call("CreateQueue", QueueName="dispatch-test-of-another-run")
-    run("success", ["standard-batched::"], status=0)
+    # The AWS mode does not excuse the cases in which ElasticMQ differs from AWS.
+    run(
+        "success",
+        ["standard-batched::", "--skip", "lease_expires_behind_held"],
+        status=0,
+    )
     run("the calls of SqsQueue", ["handle::"], status=0)
-    # ElasticMQ differs from AWS in this case, which the AWS mode does not excuse.
+    # This is another such case.
     run("failure", ["fifo-batched::text_of_every_script"], status=1)
     run("interruption", ["standard-batched::"], status=1, interrupt=True)
     run("invalid argument", ["--no-such-flag"], status=2)
