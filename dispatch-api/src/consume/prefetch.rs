@@ -23,6 +23,8 @@ const PAUSE: Duration = Duration::from_secs(300);
 /// Concurrent receives that saturate the client lengthen the round trip, which would call for still more
 /// of them. Aiming at no more than this rate ends that feedback, which cost a quarter of the rate on SQS.
 const MAX_CONCURRENT_RATE: f64 = 10_000.0;
+/// A receive has waited for its message if it takes this much longer than twice the quickest one.
+const MAX_JITTER: Duration = Duration::from_millis(100);
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -30,12 +32,13 @@ const SMOOTHING: u32 = 8;
 pub(super) struct Prefetch {
     handlers: usize,
     max: usize,
-    /// The highest number of messages per second that prefetching aims at.
-    max_rate: f64,
+    /// Whether more messages need more receives at once, instead of a larger one.
+    adds_receives: bool,
     /// `Unlimited` if a release uses no attempt.
     attempt_limit: AttemptLimit,
     handler_time: Option<Duration>,
     round_trip: Option<Duration>,
+    quickest_receive: Duration,
     /// The size of the largest recent message.
     message_bytes: usize,
     /// The number of successes since the last sign that prefetching is useless or harmful. It limits
@@ -68,13 +71,11 @@ impl Prefetch {
         Self {
             handlers,
             max: handlers.saturating_mul(per_handler),
-            max_rate: match broker.max_receive {
-                Some(_) => MAX_CONCURRENT_RATE,
-                None => f64::INFINITY,
-            },
+            adds_receives: broker.max_receive.is_some(),
             attempt_limit,
             handler_time: None,
             round_trip: None,
+            quickest_receive: MAX_PROMPT,
             message_bytes: 0,
             credit: 0,
             paused_until: None,
@@ -90,8 +91,12 @@ impl Prefetch {
         }
 
         let needed = self.handlers as f64 * (2 * round_trip).div_duration_f64(handler_time);
+        let max_rate = match self.adds_receives {
+            true => MAX_CONCURRENT_RATE,
+            false => f64::INFINITY,
+        };
         let useful =
-            self.max_rate * (2 * round_trip + handler_time).as_secs_f64() - self.handlers as f64;
+            max_rate * (2 * round_trip + handler_time).as_secs_f64() - self.handlers as f64;
         let fitting = MAX_BYTES / self.message_bytes.max(1);
         (needed.min(useful) as usize).min(self.credit).min(fitting)
     }
@@ -115,6 +120,17 @@ impl Prefetch {
             false => self.round_trip.map_or(took, |known| known.min(took)),
         });
         self.message_bytes -= self.message_bytes / SMOOTHING as usize;
+
+        self.quickest_receive = self.quickest_receive.min(took);
+        let has_backlog = match requested {
+            // Such a response is always full.
+            1 => took <= 2 * self.quickest_receive + MAX_JITTER,
+            _ => received >= requested,
+        };
+        // Without a backlog, further receives would only wait, each on a connection of its own.
+        if self.adds_receives && !has_backlog {
+            self.restart();
+        }
     }
 
     pub(super) fn received(&mut self, message: &Received) {
@@ -177,6 +193,39 @@ mod tests {
 
             let count = prefetch.count();
             assert!(expected.contains(&count), "{round_trip:?}: {count}");
+        }
+    }
+
+    #[test]
+    fn only_a_backlog_adds_concurrent_receives() {
+        let millis = Duration::from_millis;
+        for (max_receive, received, quickest, usual, expected) in [
+            (10, 1, millis(20), millis(20), 0..10),
+            (10, 9, millis(20), millis(20), 0..10),
+            (10, 10, millis(20), millis(500), 90..91),
+            (1, 1, millis(20), millis(500), 0..10),
+            (1, 1, millis(20), millis(100), 90..91),
+            (1, 1, millis(400), millis(800), 90..91),
+            (0, 1, millis(20), millis(500), 90..91),
+        ] {
+            let broker = Properties {
+                max_receive: NonZeroUsize::new(max_receive),
+                attempt_limit: AttemptLimit::Unlimited,
+                ..Properties::default()
+            };
+            let requested = broker.max_receive.map_or(10, NonZeroUsize::get);
+            let mut prefetch = Prefetch::new(broker, 10, true);
+            prefetch.receive_ended(requested, received, quickest);
+            for _ in 0..100 {
+                prefetch.receive_ended(requested, received, usual);
+                for _ in 0..received {
+                    prefetch.handler_ended(millis(1), true, Instant::now());
+                }
+            }
+
+            let count = prefetch.count();
+            let case = format!("{received} of {requested} after {usual:?}");
+            assert!(expected.contains(&count), "{case}: {count}");
         }
     }
 }
