@@ -16,7 +16,7 @@ use super::steps::{QUEUES, TENANTS};
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) hook: Envelope,
-    /// The tenant's sink when the delivery started.
+    /// The tenant's sink when the first attempt started.
     pub(super) sink: Model,
     pub(super) fate: Fate,
     /// Whether it goes through the `Sender`, with its tenant in the attribute `owner`.

@@ -119,9 +119,17 @@ impl<'a> Sending<'a> {
                     // Otherwise the drain would wait for the spawned deliveries until its deadline.
                     self.join_spawned(runtimes);
                 }
+                let waiting = self.waiting_for_their_turn(&hooks);
                 let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
-                let (earlier, later) =
+                let (mut earlier, later) =
                     runtimes.block_on(runtime, join(delivering, self.swap(swap)));
+
+                // A send reads the routes when its turn comes, which is after the swap.
+                for index in waiting {
+                    let entry = &mut earlier[index];
+                    entry.sink = self.sink_of(entry.hook.tenant_id().unwrap());
+                    count("checked: sink of a send that waited for its turn");
+                }
                 self.ledger.push([earlier, later].concat());
             }
             SendAction::Retry {
@@ -183,6 +191,25 @@ impl<'a> Sending<'a> {
             }
         };
         hooks.iter().map(entry).collect()
+    }
+
+    /// Returns the indexes of the sends that start behind another send of their group, at a sink
+    /// that has only one message of a group in flight.
+    fn waiting_for_their_turn(&self, hooks: &[Hook]) -> Vec<usize> {
+        let (mut busy, mut waiting) = (HashSet::new(), Vec::new());
+        for (index, hook) in hooks.iter().enumerate() {
+            let sink = self.sink_of(hook.tenant);
+            if hook.via != Via::Sender || !sink.is_fifo() || sink.spec.batches {
+                continue;
+            }
+
+            if busy.contains(hook.tenant) {
+                waiting.push(index);
+            } else if hook.polls.is_none_or(|polls| polls > 1) {
+                busy.insert(hook.tenant);
+            }
+        }
+        waiting
     }
 
     /// Starts all deliveries in its first poll, in order.
