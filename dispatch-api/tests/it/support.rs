@@ -333,12 +333,12 @@ impl Outbox for FailingOutbox {
     }
 }
 
-/// Returns the seeds that `SIMULATION_SEEDS` selects, as `N` or `N..M`.
-pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
+/// Returns the seeds that the environment variable `name` selects, as `N` or `N..M`.
+pub(crate) fn seeds(name: &str, default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var(name) else {
         return default;
     };
-    let parse = |text: &str| text.parse().expect("SIMULATION_SEEDS must be N or N..M");
+    let parse = |text: &str| text.parse().expect("the seeds must be N or N..M");
     match text.split_once("..") {
         Some((first, end)) => parse(first)..parse(end),
         None => parse(&text)..parse(&text) + 1,

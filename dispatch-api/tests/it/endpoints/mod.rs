@@ -1,6 +1,7 @@
 //! Compares the default, adaptive limit with a fixed limit of 8, on model endpoints.
 //!
 //! `TEST_SIZE=full cargo test --test it endpoints -- --nocapture` prints the table.
+//! `ENDPOINT_SEEDS` selects the random endpoints: `17` or `100..200`.
 
 pub(crate) mod model;
 
@@ -272,7 +273,7 @@ fn the_default_limit_is_never_much_worse_than_8_and_often_far_better() {
 
 #[test]
 fn the_default_limit_harms_no_random_endpoint() {
-    check(seeds(sized(0..1, 0..12)).map(random));
+    check(seeds("ENDPOINT_SEEDS", sized(0..1, 0..12)).map(random));
 }
 
 /// The requests that are in flight at that moment time out, whatever the limit does afterwards.

@@ -40,7 +40,8 @@ const REGRESSIONS: [u64; 8] = [
 
 #[test]
 fn faults_delay_nobody_else() {
-    let mut scenarios = Vec::from_iter(seeds(0..sized(4, 200)).map(Scenario::draw));
+    let seeds = seeds("SIMULATION_SEEDS", 0..sized(4, 200));
+    let mut scenarios = Vec::from_iter(seeds.map(Scenario::draw));
     let is_set = |name: &str| std::env::var_os(name).is_some();
     if !is_set("SIMULATION_SEEDS") || is_set("SIMULATION_SKIP_EXPENSIVE") {
         scenarios.retain(|scenario| !is_expensive(scenario));

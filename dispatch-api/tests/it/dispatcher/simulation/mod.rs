@@ -26,7 +26,7 @@ use crate::support::{self, block_on_paused, in_parallel};
 use crate::test_size::sized;
 
 fn seeds() -> Range<u64> {
-    support::seeds(0..sized(10, 300))
+    support::seeds("SIMULATION_SEEDS", 0..sized(10, 300))
 }
 
 fn simulate(scenario: &Scenario) -> Trace {
