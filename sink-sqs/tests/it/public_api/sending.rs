@@ -124,10 +124,10 @@ impl<'a> Sending<'a> {
                 let (mut earlier, later) =
                     runtimes.block_on(runtime, join(delivering, self.swap(swap)));
 
-                // A send reads the routes when its turn comes, which is after the swap.
+                // A send reads the routes when its turn comes, which is usually after the swap.
                 for index in waiting {
                     let entry = &mut earlier[index];
-                    entry.sink = self.sink_of(entry.hook.tenant_id().unwrap());
+                    entry.waited_for = Some(self.sink_of(entry.hook.tenant_id().unwrap()));
                     count("checked: sink of a send that waited for its turn");
                 }
                 self.ledger.push([earlier, later].concat());
@@ -188,6 +188,7 @@ impl<'a> Sending<'a> {
                 fate: Fate::Unknown,
                 is_sent: hook.via == Via::Sender,
                 retried_at: None,
+                waited_for: None,
             }
         };
         hooks.iter().map(entry).collect()
