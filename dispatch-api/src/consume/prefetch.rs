@@ -23,8 +23,9 @@ const PAUSE: Duration = Duration::from_secs(300);
 /// Concurrent receives that saturate the client lengthen the round trip, which would call for still more
 /// of them. Aiming at no more than this rate ends that feedback, which cost a quarter of the rate on SQS.
 const MAX_CONCURRENT_RATE: f64 = 10_000.0;
-/// A receive has waited for its message if it takes this much longer than twice the quickest one.
-const MAX_JITTER: Duration = Duration::from_millis(100);
+/// A receive has waited for its message if it takes this much longer than two settlements. The margin
+/// allows for jitter, and for the transfer of the body.
+const RECEIVE_MARGIN: Duration = Duration::from_millis(100);
 /// A sample moves its average by this fraction of the difference.
 const SMOOTHING: u32 = 8;
 
@@ -38,7 +39,8 @@ pub(super) struct Prefetch {
     attempt_limit: AttemptLimit,
     handler_time: Option<Duration>,
     round_trip: Option<Duration>,
-    quickest_receive: Duration,
+    /// Unlike the time of a receive, it includes no wait for a message.
+    settlement_time: Option<Duration>,
     /// The size of the largest recent message.
     message_bytes: usize,
     /// The number of successes since the last sign that prefetching is useless or harmful. It limits
@@ -75,7 +77,7 @@ impl Prefetch {
             attempt_limit,
             handler_time: None,
             round_trip: None,
-            quickest_receive: MAX_PROMPT,
+            settlement_time: None,
             message_bytes: 0,
             credit: 0,
             paused_until: None,
@@ -108,6 +110,13 @@ impl Prefetch {
         }
     }
 
+    pub(super) fn settlement_ended(&mut self, took: Duration) {
+        // A slower settlement has probably been retried.
+        if took <= MAX_PROMPT {
+            self.settlement_time = Some(smoothed(self.settlement_time, took));
+        }
+    }
+
     /// Records a response with `received` of the `requested` messages.
     pub(super) fn receive_ended(&mut self, requested: usize, received: usize, took: Duration) {
         if received == 0 || took > MAX_PROMPT {
@@ -121,10 +130,9 @@ impl Prefetch {
         });
         self.message_bytes -= self.message_bytes / SMOOTHING as usize;
 
-        self.quickest_receive = self.quickest_receive.min(took);
         let has_backlog = match requested {
             // Such a response is always full.
-            1 => took <= 2 * self.quickest_receive + MAX_JITTER,
+            1 => took <= 2 * self.settlement_time.unwrap_or_default() + RECEIVE_MARGIN,
             _ => received >= requested,
         };
         // Without a backlog, further receives would only wait, each on a connection of its own.
@@ -198,15 +206,18 @@ mod tests {
 
     #[test]
     fn only_a_backlog_adds_concurrent_receives() {
-        let millis = Duration::from_millis;
-        for (max_receive, received, quickest, usual, expected) in [
-            (10, 1, millis(20), millis(20), 0..10),
-            (10, 9, millis(20), millis(20), 0..10),
-            (10, 10, millis(20), millis(500), 90..91),
-            (1, 1, millis(20), millis(500), 0..10),
-            (1, 1, millis(20), millis(100), 90..91),
-            (1, 1, millis(400), millis(800), 90..91),
-            (0, 1, millis(20), millis(500), 90..91),
+        let (none, all) = (0..10, 90..91);
+        // The first receives and settlements take 20 ms.
+        for (max_receive, received, receive_ms, settlement_ms, expected, case) in [
+            (10, 1, 20, 20, &none, "single messages"),
+            (10, 9, 20, 20, &none, "short responses"),
+            (10, 10, 500, 20, &all, "slow, but full responses"),
+            (1, 1, 500, 20, &none, "a trickle"),
+            (1, 1, 500, 5_000, &none, "a trickle with retried acks"),
+            (1, 1, 100, 20, &all, "large bodies"),
+            (1, 1, 20, 0, &all, "acks without a request"),
+            (1, 1, 800, 400, &all, "a link that has become slow"),
+            (0, 1, 500, 20, &all, "one receive at a time"),
         ] {
             let broker = Properties {
                 max_receive: NonZeroUsize::new(max_receive),
@@ -215,16 +226,18 @@ mod tests {
             };
             let requested = broker.max_receive.map_or(10, NonZeroUsize::get);
             let mut prefetch = Prefetch::new(broker, 10, true);
-            prefetch.receive_ended(requested, received, quickest);
-            for _ in 0..100 {
-                prefetch.receive_ended(requested, received, usual);
+            let mut consume = |receive_ms, settlement_ms| {
+                prefetch.receive_ended(requested, received, Duration::from_millis(receive_ms));
                 for _ in 0..received {
-                    prefetch.handler_ended(millis(1), true, Instant::now());
+                    prefetch.handler_ended(Duration::from_millis(1), true, Instant::now());
+                    prefetch.settlement_ended(Duration::from_millis(settlement_ms));
                 }
-            }
+            };
+
+            (0..10).for_each(|_| consume(20, 20));
+            (0..200).for_each(|_| consume(receive_ms, settlement_ms));
 
             let count = prefetch.count();
-            let case = format!("{received} of {requested} after {usual:?}");
             assert!(expected.contains(&count), "{case}: {count}");
         }
     }

@@ -57,6 +57,7 @@ pub(super) struct Done {
     pub(super) disposition: Disposition,
     pub(super) settlement: Settlement,
     pub(super) is_settled: bool,
+    pub(super) started_at: Instant,
 }
 
 impl Done {
@@ -98,6 +99,7 @@ impl Settling {
             disposition,
             settlement,
         } = self;
+        let started_at = Instant::now();
         // A deferred ack would delay the next handler of a group that waits for it.
         let may_defer = !matches!(group, Some(Group::Handling(_)));
 
@@ -144,6 +146,7 @@ impl Settling {
             disposition,
             settlement,
             is_settled: result.is_ok(),
+            started_at,
         }
     }
 }

@@ -205,6 +205,10 @@ impl Deliveries {
         self.active -= 1;
         self.has_failed_settlement |= !done.is_settled;
         self.tally.record(&done, now);
+        if done.is_settled {
+            self.prefetch.settlement_ended(now - done.started_at);
+        }
+
         // One rebalance fails many overlapping acks, and no later one may come to end the alarm.
         let is_reassigned = self.broker.order == GroupOrder::OverlappingLog
             && !done.is_settled

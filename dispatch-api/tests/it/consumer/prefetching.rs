@@ -86,6 +86,43 @@ async fn quick_handlers_stay_busy_and_within_the_concurrency() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn quick_handlers_keep_prefetching_on_a_link_that_has_become_slow() {
+    for kind in KINDS {
+        let queue = backlog(kind, 5, 3_000, 1);
+        let _running = start(&queue, Log::default().acks_after(MILLI));
+        sleep(100 * MILLI).await;
+        queue.state().delay = 200 * MILLI;
+        sleep(5 * SECOND).await;
+
+        let before = queue.state().acked_at.len();
+        sleep(5 * SECOND).await;
+
+        // Without prefetching, each handler finishes at most one message in a round trip.
+        let acked = queue.state().acked_at.len() - before;
+        assert!(acked > 2 * 25 * HANDLERS, "{kind:?}: {acked}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trickle_does_not_multiply_the_open_receives() {
+    let arrivals = Vec::from_iter((0..400).map(|number| 50 * MILLI * number));
+    // A FIFO receive takes one message, and each success allows one prefetch until the next response.
+    for (kind, expected) in KINDS.into_iter().zip([1, 1, HANDLERS + 1]) {
+        let queue = RedriveQueue::new(kind, 5, &arrivals, 1);
+        let _running = start(&queue, Log::default().acks_after(MILLI));
+        sleep(10 * SECOND).await;
+
+        let mut max_open = 0;
+        for _ in 0..100 {
+            sleep(70 * MILLI).await;
+            max_open = max_open.max(queue.state().open_receives);
+        }
+
+        assert_eq!(max_open, expected, "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_prefetched_for_slow_handlers_or_for_messages_with_few_attempts() {
     for (handler_time, attempts) in [(2 * SECOND, 5), (200 * MILLI, 5), (MILLI, 1), (MILLI, 2)] {
         // A FIFO message is in flight for exactly as long as it counts as in progress.

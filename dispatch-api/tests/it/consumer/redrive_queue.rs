@@ -63,6 +63,9 @@ pub(super) struct State {
     pub(super) dead: Vec<usize>,
     in_flight: usize,
     pub(super) max_in_flight: usize,
+    pub(super) open_receives: usize,
+    /// The time that each request takes in addition to its random latency.
+    pub(super) delay: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -92,6 +95,8 @@ impl RedriveQueue {
             dead: Vec::new(),
             in_flight: 0,
             max_in_flight: 0,
+            open_receives: 0,
+            delay: Duration::ZERO,
         };
         Self {
             kind,
@@ -108,7 +113,8 @@ impl RedriveQueue {
 
     async fn latency(&self) {
         let millis = self.state().random.u64(..=10);
-        sleep(Duration::from_millis(millis)).await;
+        let delay = self.state().delay;
+        sleep(delay + Duration::from_millis(millis)).await;
     }
 
     pub(super) async fn emptied(&self) {
@@ -178,12 +184,14 @@ impl Source for RedriveQueue {
 #[async_trait]
 impl Subscription for RedriveQueue {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
+        self.state().open_receives += 1;
         self.latency().await;
         let end = Instant::now() + LONG_POLL;
         loop {
             let mut wake_at = end;
             let taken = self.take(max.get(), &mut wake_at);
             if !taken.is_empty() || Instant::now() >= end {
+                self.state().open_receives -= 1;
                 return Ok(taken);
             }
             let _ = timeout_at(wake_at, self.settled.notified()).await;
