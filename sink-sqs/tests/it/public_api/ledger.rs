@@ -16,15 +16,13 @@ use super::steps::{QUEUES, TENANTS};
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) hook: Envelope,
-    /// The tenant's sink when the delivery started.
+    /// The tenant's sink when the first attempt started.
     pub(super) sink: Model,
     pub(super) fate: Fate,
     /// Whether it goes through the `Sender`, with its tenant in the attribute `owner`.
     pub(super) is_sent: bool,
     /// The tenant's sink at the end of a send that the `Sender` may have retried.
     pub(super) retried_at: Option<Model>,
-    /// The tenant's sink at the end of a send that may have waited for its turn during a swap.
-    pub(super) waited_for: Option<Model>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,9 +94,8 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
                 let is_first = !copy.queue.ends_with(".fifo") || fifo_queues.insert(&copy.queue);
                 assert!(is_first, "twice in {}: {entry:?}", copy.queue);
                 let check = |sink| check_copy(entry, sink, copy, stores);
-                let later_sink = entry.retried_at.or(entry.waited_for);
                 let checked =
-                    check(entry.sink).or_else(|fault| later_sink.map_or(Err(fault), check));
+                    check(entry.sink).or_else(|fault| entry.retried_at.map_or(Err(fault), check));
                 assert_eq!(checked, Ok(()), "{entry:?}");
 
                 // Sends keep their order at any FIFO sink, also if they were retried.

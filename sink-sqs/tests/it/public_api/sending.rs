@@ -119,18 +119,7 @@ impl<'a> Sending<'a> {
                     // Otherwise the drain would wait for the spawned deliveries until its deadline.
                     self.join_spawned(runtimes);
                 }
-                let waiting = self.waiting_for_their_turn(&hooks);
-                let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
-                let (mut earlier, later) =
-                    runtimes.block_on(runtime, join(delivering, self.swap(swap)));
-
-                // A send reads the routes when its turn comes, which is usually after the swap.
-                for index in waiting {
-                    let entry = &mut earlier[index];
-                    entry.waited_for = Some(self.sink_of(entry.hook.tenant_id().unwrap()));
-                    count("checked: sink of a send that waited for its turn");
-                }
-                self.ledger.push([earlier, later].concat());
+                runtimes.block_on(runtime, self.deliver_and_swap(hooks, swap));
             }
             SendAction::Retry {
                 hooks,
@@ -188,7 +177,6 @@ impl<'a> Sending<'a> {
                 fate: Fate::Unknown,
                 is_sent: hook.via == Via::Sender,
                 retried_at: None,
-                waited_for: None,
             }
         };
         hooks.iter().map(entry).collect()
@@ -225,6 +213,40 @@ impl<'a> Sending<'a> {
             Via::Sender => send(self.sender.clone(), entry, hook, carrier).left_future(),
             _ => deliver(Arc::clone(&self.routes), entry, hook, carrier).right_future(),
         }))
+    }
+
+    async fn deliver_and_swap(&mut self, hooks: Vec<Hook>, swap: Option<Swap>) {
+        // No response may give a waiting send its turn before the routes have changed.
+        let (first, others) = (Hold::new(), Hold::new());
+        let held = |hold: &Hold| Fault::wait_before_storing(hold.gate());
+        self.server.clear_faults();
+        self.server.fault(None, held(&first));
+        self.server.fault(None, held(&others).always());
+
+        // Later requests overtake the first one, unless the sink prevents it.
+        let releasing = async {
+            others.release();
+            first.arrived().await;
+            sleep(4 * TICK).await;
+            first.release();
+            std::future::pending().await
+        };
+
+        let waiting = self.waiting_for_their_turn(&hooks);
+        let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
+        let (mut earlier, later) = tokio::select! {
+            biased;
+            entries = join(delivering, self.swap(swap)) => entries,
+            never = releasing => never,
+        };
+
+        // A send reads the routes when its turn comes.
+        for index in waiting {
+            let entry = &mut earlier[index];
+            entry.sink = self.sink_of(entry.hook.tenant_id().unwrap());
+            count("checked: sink of a send that waited for its turn");
+        }
+        self.ledger.push([earlier, later].concat());
     }
 
     /// Returns the entries of the deliveries that follow the swap.
