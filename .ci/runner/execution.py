@@ -16,7 +16,8 @@ from .results import Result, Results, Status
 
 CHECKS_AT_ONCE = 2
 # A stage that hangs must end early enough for its output to be seen. Builds have no limit.
-CHECK_TIMEOUT_SECONDS = 40 * 60
+# At the full size, the stage `test` needs almost 40 minutes on two cores.
+CHECK_TIMEOUT_SECONDS = 60 * 60
 STOP_TIMEOUT_SECONDS = 10
 # `cargo test` has released its build lock when it prints this.
 TESTS_HAVE_STARTED = b" Running unittests "
