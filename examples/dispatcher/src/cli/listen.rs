@@ -18,6 +18,7 @@ use super::environment::{self, SECRET, SINK_SECRET, VERIFY_TOKEN};
 use super::serve::{self, Loaded, Started};
 use super::sign_in;
 use crate::ingest::Preset;
+use crate::tenant::DEFAULT_TENANT;
 
 const DEFAULT_PORT: u16 = 4000;
 const DEFAULT_ADMIN_PORT: u16 = 4002;
@@ -160,6 +161,9 @@ impl Plan {
             lines.push(from_variable(provider.credential, SECRET));
             if provider.needs_verify_token {
                 lines.push(from_variable("verify_token", VERIFY_TOKEN));
+            }
+            if provider.needs_tenant {
+                lines.push(format!("tenant = {}", quoted(DEFAULT_TENANT)));
             }
             if provider.has_event_id {
                 lines.push("# For development: an event that is sent again is delivered.".into());

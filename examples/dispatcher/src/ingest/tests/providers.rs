@@ -38,8 +38,13 @@ fn vectors() -> BTreeMap<String, Vectors> {
 
 impl Vectors {
     fn source(&self, name: &str, more: &str) -> String {
+        // Only some providers' sources may be shared.
+        let tenant = match providers::find(name) {
+            Some((_, row)) if row.verify.is_exposed_by_body() => "tenant = 'default'",
+            _ => "",
+        };
         format!(
-            "[sources.{name}]\nsinks = ['main']\n{}\n{more}\n",
+            "[sources.{name}]\nsinks = ['main']\n{tenant}\n{}\n{more}\n",
             self.keys
         )
     }
@@ -315,7 +320,7 @@ async fn a_mailgun_token_admits_no_hook_of_another_tenant() {
 
 #[test]
 fn a_preset_with_another_signed_text_needs_no_nonce() {
-    let keys = "provider = 'mailgun'\nverify.signed = '{ts}{json:token}'";
+    let keys = "provider = 'mailgun'\ntenant = 'default'\nverify.signed = '{ts}{json:token}'";
     assert_eq!(
         config(&vectors()["mailgun"].source("mailgun", keys)).warnings,
         []

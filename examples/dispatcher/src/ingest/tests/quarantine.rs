@@ -93,6 +93,7 @@ async fn credentials_are_removed_or_their_body_is_marked() {
         let host = Host::new(&format!(
             "[sources.shop]
             sinks = ['main']
+            tenant = 'default'
             on_verify_failure = 'quarantine'
             verify = {{ type = 'token', secret = 'wrong', location = {location} }}"
         ));

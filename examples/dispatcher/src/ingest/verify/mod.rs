@@ -54,6 +54,8 @@ pub(super) struct Verifier {
     pub(super) mechanism: &'static str,
     /// The sender tests that a wrong signature gets 401.
     pub(super) is_probed: bool,
+    /// A hook's body holds a signature or token that passes again.
+    pub(super) is_exposed_by_body: bool,
     check: Check,
 }
 
@@ -87,6 +89,7 @@ impl Verifier {
             provider: provider.unwrap_or(mechanism.name()),
             mechanism: mechanism.name(),
             is_probed: raw.probed.unwrap_or(false),
+            is_exposed_by_body: raw.is_exposed_by_body(),
             check,
         })
     }

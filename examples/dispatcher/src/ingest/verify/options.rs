@@ -226,6 +226,16 @@ impl RawVerify {
         forms.filter_map(|form| form.signature_header.as_deref())
     }
 
+    /// Whether whoever receives a hook's body can pass verification with its signature or token.
+    pub(in crate::ingest) fn is_exposed_by_body(&self) -> bool {
+        let alternatives = self.alternatives.iter().flatten();
+        let mut forms = alternatives
+            .map(|form| form.clone().over(self))
+            .chain([self.clone()]);
+        self.location == Some(Location::Json)
+            || forms.any(|form| form.signature_json.is_some() && form.nonce_json.is_none())
+    }
+
     /// Whether the signature covers this field of the whole body, and the timestamp.
     pub(super) fn signs_nonce(&self, path: &str) -> bool {
         let signed = self.signed.as_deref().unwrap_or_default();

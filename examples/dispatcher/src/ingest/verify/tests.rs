@@ -244,6 +244,54 @@ fn keys_beside_type_none_are_hazards_with_which_a_stored_source_loads() {
     }
 }
 
+#[test]
+fn a_source_is_not_shared_if_its_bodies_let_one_tenant_post_to_another() {
+    const ADYEN: &str = "provider = 'adyen'; secret = '00'";
+    const GRAPH: &str = "provider = 'microsoft_graph'; secret = 'a'";
+    const MAILGUN: &str = "provider = 'mailgun'; secret = 'a'";
+    const HMAC: &str = "verify.type = 'hmac'; secret = 'a'";
+    const TOKEN: &str = "verify.type = 'token'; secret = 'a'";
+    const REQUIRED: &str = "tenant: required";
+    const IGNORED: &str = "expose_signature: has no effect";
+
+    for (source, keys, expected) in [
+        (ADYEN, "", REQUIRED),
+        (ADYEN, "verify.alternatives = []", ""),
+        (GRAPH, "", REQUIRED),
+        (GRAPH, "trust_url_tenant = true", REQUIRED),
+        (GRAPH, "tenant = 'default'", ""),
+        (GRAPH, "expose_signature = true", ""),
+        (GRAPH, "expose_signature = true; tenant = 'acme'", IGNORED),
+        // The store accepts a nonce once, whatever the tenant.
+        (MAILGUN, "", ""),
+        (MAILGUN, "verify.signed = '{ts}{json:id}'", REQUIRED),
+        (HMAC, "verify.signature_header = 'x-mac'", ""),
+        (HMAC, "verify.signature_json = 'mac'", REQUIRED),
+        (TOKEN, "", ""),
+        (TOKEN, "expose_signature = true", IGNORED),
+        (
+            TOKEN,
+            "verify.location = 'json'; verify.json = 't'",
+            REQUIRED,
+        ),
+        (
+            "verify.type = 'internal'",
+            "expose_signature = true",
+            IGNORED,
+        ),
+    ] {
+        let text = format!("{source};{keys}").replace(';', "\n");
+        let mut problems = Problems::new();
+        let raw: RawSource = read_options(&toml::from_str(&text).unwrap(), &mut problems);
+        raw.validate("test", &mut problems);
+        assert!(problems.is_empty(), "{text}: {problems}");
+
+        let hazards = take_hazards(&mut problems).to_string();
+        assert!(hazards.starts_with(expected), "{text}: {hazards}");
+        assert_eq!(hazards.is_empty(), expected.is_empty(), "{text}: {hazards}");
+    }
+}
+
 /// Pieces of signature headers, queries and bodies, separated by `|`.
 const FRAGMENTS: &str = "\n|\n|\n|0|-1|99999999999999999999|,|;| |=|&|%|%3A|t=0|ts=0|v0=|v1=|v1,|h1=|\
     sha256=|abcd|Basic |bodySHA256=|1970-01-01T00:00:00Z|é|{|}|[|]|\"|{\"value\":[|{\"type\":1}";

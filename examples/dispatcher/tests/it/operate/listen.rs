@@ -97,6 +97,7 @@ async fn the_printed_configuration_is_valid_and_holds_no_secret() {
         ("--to 4000", "port = 0"),
         ("--to :3000/${a} --provider Meta", "3000/$${a}"),
         ("--to [::1]:3000 --provider discord", "public_key ="),
+        ("--to 3000 --provider adyen", r#"tenant = "default""#),
         (
             "--to 3000 --provider twilio --public-url https://a.example",
             "public_url",

@@ -119,6 +119,7 @@ async fn a_body_that_holds_the_senders_secret_is_not_shown() {
     let server = server_with(&["hooks"]).await;
     let source = "[sources.graph]
         provider = 'microsoft_graph'
+        tenant = 'default'
         secret = 'mistyped'
         on_verify_failure = 'quarantine'
         sinks = ['main']";

@@ -71,7 +71,7 @@ async fn every_provider_with_a_shared_secret_accepts_its_test_hook() {
     let sources = providers.keys().map(|name| {
         let keys = &vectors[name]["keys"];
         format!(
-            "sources.{name} = {{ provider = '{name}', sinks = ['main'], {}\n",
+            "sources.{name} = {{ provider = '{name}', tenant = 'default', sinks = ['main'], {}\n",
             &keys.to_string()[1..]
         )
     });
