@@ -174,10 +174,15 @@ fn compare(store: &Path, backup: &Path, keys: Option<&SecretsKeys>) -> Result<Un
     let definitions = Definitions::read(&store)?.changes_since(&Definitions::read(&backup)?, &keys);
     let (latest, earlier) = (Actions::read(&store)?, Actions::read(&backup)?);
     let mut actions = latest.since(&earlier);
-    // The change of its definition already reports the deletion of such a tenant.
-    actions.retain(|action| {
-        !matches!(action, Action::Deleted { tenant } if definitions.iter().any(|(key, _)| key.tenant == *tenant))
-    });
+
+    let reports_deletion = |tenant: &str| {
+        definitions.iter().any(|(key, change)| {
+            key.tenant == tenant
+                && key.source.is_none()
+                && matches!(change, Change::Deleted | Change::Replaced)
+        })
+    };
+    actions.retain(|it| !matches!(it, Action::Deleted { tenant } if reports_deletion(tenant)));
     Ok(Undone {
         definitions,
         actions,

@@ -39,16 +39,22 @@ async fn changed_after_backup() -> Workplace {
     for tenant in ["acme", "gone", "reused", "rewritten", "untouched"] {
         set(tenant, "old").await;
     }
+    let verify = json!({"type": "token", "secret": CANARY});
+    let source = json!({"name": "own", "verify": verify, "sinks": [{"kind": "log"}]});
+    let add_source = async |tenant: &str| {
+        let path = format!("/v1/tenants/{tenant}/sources");
+        assert_eq!(api.post(&path, source.clone()).await.0, 201);
+    };
+    add_source("sourced").await;
     let backup = ["backup", "--store", "hooks.db", "copy.db"];
     assert_eq!(workplace.run(&backup).await.status, 0);
     for (tenant, sink) in [("acme", "new"), ("late", "new"), ("rewritten", "old")] {
         set(tenant, sink).await;
     }
-    let verify = json!({"type": "token", "secret": CANARY});
-    let source = json!({"name": "own", "verify": verify, "sinks": [{"kind": "log"}]});
-    assert_eq!(api.post("/v1/tenants/acme/sources", source).await.0, 201);
-    for path in ["/v1/tenants/gone", "/v1/tenants/reused"] {
-        assert_eq!(api.ask(Method::DELETE, path, Value::Null).await.0, 200);
+    add_source("acme").await;
+    for tenant in ["gone", "reused", "sourced"] {
+        let path = format!("/v1/tenants/{tenant}");
+        assert_eq!(api.ask(Method::DELETE, &path, Value::Null).await.0, 200);
     }
     set("reused", "old").await;
     service.child.kill().await.unwrap();
@@ -82,12 +88,14 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
             "tenant gone: deleted after the backup; it exists again",
             "tenant late: created after the backup; it no longer exists",
             "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
+            "source sourced.own: deleted after the backup; it exists again",
+            "tenant sourced: deleted after the backup; its backlog in the backup is pending again",
         ]
     );
     has(&restored.stderr, "dispatcher tenants resume acme");
     let service = Service::start(&workplace, &[]).await;
     let status = Api(&service, support::client()).get("/v1/sinks").await;
-    let paused = json!(["acme", "gone", "late", "reused"]);
+    let paused = json!(["acme", "gone", "late", "reused", "sourced"]);
     assert_eq!(status["paused_tenants"], paused);
     for tenant in ["acme", "late"] {
         let path = format!("/v1/tenants/{tenant}/resume");
@@ -139,9 +147,9 @@ async fn a_restore_needs_neither_the_keys_variable_nor_a_readable_store() {
     has(&restored.stderr, "dispatcher tenants resume untouched");
     let service = Service::start(&workplace, &[]).await;
     let tenants = Api(&service, support::client()).get("/v1/tenants").await;
-    assert_eq!(tenants["entries"].as_array().unwrap().len(), 5);
+    assert_eq!(tenants["entries"].as_array().unwrap().len(), 6);
     let status = Api(&service, support::client()).get("/v1/sinks").await;
-    assert_eq!(status["paused_tenants_total"], 5);
+    assert_eq!(status["paused_tenants_total"], 6);
 }
 
 #[tokio::test]
