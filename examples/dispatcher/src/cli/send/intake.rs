@@ -246,6 +246,9 @@ impl Intake {
         source: Option<&Source>,
         tenants: &Tenants,
     ) -> Result<Routed, SinkError> {
+        // First, so that a dead letter has this code whatever else is wrong with the hook.
+        tenants.check_reuse(hook)?;
+
         let routed = self.routes.route(&hook.envelope);
         let mut routed = routed.ok_or_else(|| tenants.no_route(&hook.envelope))?;
         tenants.check_tenant(&hook.envelope, source)?;

@@ -9,6 +9,7 @@ use dispatch_api::plugin::shown;
 use dispatch_api::routes::{RouteId, Routed, TenantRoutes, no_route};
 use dispatch_api::{Envelope, SinkError};
 
+use super::hook::Hook;
 use crate::config::managed::{Compiler, source_id};
 use crate::config::{Config, SinkFactory};
 use crate::ingest::{NoEndpoint, Source, Sources};
@@ -170,15 +171,13 @@ impl Tenants {
         }
     }
 
-    /// Fails if the service would not deliver a hook of this tenant and source now.
-    pub(super) fn check_tenant(
-        &self,
-        hook: &Envelope,
-        source: Option<&Source>,
-    ) -> Result<(), SinkError> {
-        let tenant = TenantKey::of_hook(hook).name();
+    /// Fails if the hook is for an earlier tenant than the one that has its name now.
+    pub(super) fn check_reuse(&self, hook: &Hook) -> Result<(), SinkError> {
+        let tenant = TenantKey::of_hook(&hook.envelope).name();
         let ending = self.endings.get(tenant);
-        let is_earlier = ending.is_some_and(|at| hook.received_at() < *at);
+        // A run can read a deleted tenant's hook after its name has been reused.
+        let is_earlier =
+            ending.is_some_and(|at| hook.is_of_removed_tenant || hook.envelope.received_at() < *at);
         if !self.vacant.contains(tenant) && (self.deleted.contains(tenant) || is_earlier) {
             let text = format!(
                 "the hook belongs to a tenant `{tenant}` that was deleted: if it is meant for a later \
@@ -186,7 +185,16 @@ impl Tenants {
             );
             return Err(SinkError::config("TenantRemoved", text));
         }
+        Ok(())
+    }
 
+    /// Fails if the service would not deliver a hook of this tenant and source now.
+    pub(super) fn check_tenant(
+        &self,
+        hook: &Envelope,
+        source: Option<&Source>,
+    ) -> Result<(), SinkError> {
+        let tenant = TenantKey::of_hook(hook).name();
         if let Some(error) = self.broken_route(hook) {
             let text = format!(
                 "a stored definition of tenant `{tenant}` is broken: use the service's \

@@ -119,7 +119,8 @@ async fn a_run_follows_changes_while_it_lasts() {
     let workplace = workplace_on(&store_url());
     let service = Service::start(&workplace, &[]).await;
     set_sinks(&service, "acme", Value::Null).await;
-    let mut run = workplace.start_send(&hooks("acme", 1), &[]).await;
+    let flags = ["--dead-letters", "failed.jsonl"];
+    let mut run = workplace.start_send(&hooks("acme", 1), &flags).await;
     let mut results = BufReader::new(run.stdout.take().unwrap()).lines();
     has(
         &results.next_line().await.unwrap().unwrap(),
@@ -161,6 +162,18 @@ async fn a_run_follows_changes_while_it_lasts() {
         &results.next_line().await.unwrap().unwrap(),
         "TenantRemoved",
     );
+    drop(run.stdin.take());
+    run.wait().await.unwrap();
+
+    // Nor does its dead letter, although that was read after the name had been reused.
+    let letters = std::fs::read_to_string(workplace.path("failed.jsonl")).unwrap();
+    let mut letter: Value = serde_json::from_str(letters.lines().last().unwrap()).unwrap();
+    let ran = workplace.send(&letter.to_string(), &[]).await;
+    assert_eq!(outcomes(&ran), ["acme TenantRemoved"]);
+
+    letter["received_at"].take();
+    let ran = workplace.send(&letter.to_string(), &[]).await;
+    assert_eq!(outcomes(&ran), ["acme acme:out"]);
 }
 
 #[tokio::test]
