@@ -55,6 +55,7 @@ impl Inspector {
 
     pub(super) async fn gather(&self, tenant: Option<&str>) -> Result<Snapshot, StoreError> {
         let store = self.store.backend();
+        let (code, ready_before) = self.health.ready();
         let sinks = self.gather_sinks(None).await?;
         let (now, counts) = (sinks.overview.now, store.counts());
         let (records, owner) = match tenant.map(|name| self.current(name)) {
@@ -86,11 +87,15 @@ impl Inspector {
         all_filtered.tenants.retain(|name, _| is_listed(name));
         all_filtered.sources.retain(|_, _| tenant.is_none());
 
-        let (_, ready) = self.health.ready();
+        // Records that were read during an outage lack its rejections, so they show no recovery.
+        let ready = match code.is_success() {
+            true => self.health.ready().1,
+            false => ready_before,
+        };
         Ok(Snapshot {
             sinks,
             ready: ready["status"].as_str().unwrap_or_default().to_owned(),
-            fault: store.fault().map(str::to_owned),
+            fault: ready["reasons"]["store"].as_str().map(str::to_owned),
             is_disk_low: store.is_disk_low() && tenant.is_none(),
             counts,
             has_uncounted_hooks: store.has_uncounted_hooks(),
