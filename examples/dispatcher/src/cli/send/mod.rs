@@ -10,7 +10,7 @@
 //!
 //! An unknown member makes a hook invalid, so that a misspelled `tenant_id` cannot send it to the
 //! shared sinks. Unbalanced quotes or braces end any input other than JSON Lines. A FIFO queue
-//! receives the hooks of one source and tenant in input order.
+//! receives the hooks of one source and tenant in input order, unless a batch fails in part.
 //!
 //! A hook is skipped as a duplicate in two cases: the run's store has its `id` for the same tenant,
 //! or the input gives it a `dedupe_key` that this store has seen for the same tenant and source
