@@ -247,7 +247,7 @@ impl Intake {
         tenants: &Tenants,
     ) -> Result<Routed, SinkError> {
         // First, so that a dead letter has this code whatever else is wrong with the hook.
-        tenants.check_reuse(hook)?;
+        tenants.check_reuse(hook, source)?;
 
         let routed = self.routes.route(&hook.envelope);
         let mut routed = routed.ok_or_else(|| tenants.no_route(&hook.envelope))?;

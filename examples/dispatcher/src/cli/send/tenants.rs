@@ -172,8 +172,16 @@ impl Tenants {
     }
 
     /// Fails if the hook is for an earlier tenant than the one that has its name now.
-    pub(super) fn check_reuse(&self, hook: &Hook) -> Result<(), SinkError> {
-        let tenant = TenantKey::of_hook(&hook.envelope).name();
+    pub(super) fn check_reuse(
+        &self,
+        hook: &Hook,
+        source: Option<&Source>,
+    ) -> Result<(), SinkError> {
+        // A tenant's own source, `TENANT.NAME`, was deleted with it.
+        let tenant = match hook.envelope.source_id().split_once('.') {
+            Some((owner, _)) if source.is_none() && hook.envelope.tenant_id().is_none() => owner,
+            _ => TenantKey::of_hook(&hook.envelope).name(),
+        };
         let ending = self.endings.get(tenant);
         // A run can read a deleted tenant's hook after its name has been reused.
         let is_earlier =

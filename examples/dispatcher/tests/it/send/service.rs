@@ -157,11 +157,14 @@ async fn a_run_follows_changes_while_it_lasts() {
         .unwrap()
         .contains("has paused `main`")
     {}
-    input.write_all(hooks("acme", 1).as_bytes()).await.unwrap();
-    has(
-        &results.next_line().await.unwrap().unwrap(),
-        "TenantRemoved",
-    );
+    let of_own_source = format!("{}\n", json!({"source_id": "acme.own", "body": "a"}));
+    for line in [of_own_source, hooks("acme", 1)] {
+        input.write_all(line.as_bytes()).await.unwrap();
+        has(
+            &results.next_line().await.unwrap().unwrap(),
+            "TenantRemoved",
+        );
+    }
     drop(run.stdin.take());
     run.wait().await.unwrap();
 
