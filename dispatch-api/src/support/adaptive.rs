@@ -203,6 +203,8 @@ struct Period {
     successes: u32,
     overloads: u32,
     errors: u32,
+    /// The most requests that were in flight when one of the `errors` departed.
+    error_load: usize,
     /// All failures, including those that may concern only their message or tenant.
     failures: u32,
     total_latency: Duration,
@@ -218,6 +220,7 @@ impl Period {
             successes: 0,
             overloads: 0,
             errors: 0,
+            error_load: 0,
             failures: 0,
             total_latency: Duration::ZERO,
             min_latency: Duration::MAX,
@@ -456,6 +459,7 @@ impl AdaptiveLimit {
         }
 
         self.period.errors += 1;
+        self.period.error_load = self.period.error_load.max(sample.in_flight);
         let errors = self.period.errors;
         let is_frequent = errors >= MIN_ERRORS && f64::from(errors) * ERROR_ODDS >= self.requests();
         // A request that failed while it was the only one in flight did not fail from this load.
@@ -468,7 +472,9 @@ impl AdaptiveLimit {
             floor
         };
 
-        if is_frequent && sample.in_flight > floor {
+        // The request that overloads a destination fails first. The errors that follow it can be
+        // those of older requests, which departed under a lower load.
+        if is_frequent && self.period.error_load > floor {
             self.halve(sample, floor, true, now);
         }
     }

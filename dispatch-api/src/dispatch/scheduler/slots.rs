@@ -9,7 +9,8 @@
 //! - A *fast* lane is untried, is working, or has had a single quick error. Fast lanes may use all
 //!   slots.
 //! - A *failing* lane keeps failing or is throttled, but gets its responses quickly.
-//! - A *slow* lane is overdue, as `lane` defines it, or has hung in the last 10 minutes.
+//! - A *slow* lane is overdue, as `lane` defines it, or has hung in the last 10 minutes. The only
+//!   lane of a destination is never slow.
 //! - A *hanging* lane was overdue when it last failed. Hanging lanes get one slot each, and a
 //!   quarter of the slots together.
 //!

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
 use dispatch_api::dispatch::{End, MemoryOutbox};
 use dispatch_api::message::EnvelopeId;
-use dispatch_api::routes::DeliveryOptions;
+use dispatch_api::routes::{DeliveryOptions, RouteTable};
 use dispatch_api::{Envelope, ErrorClass, Outcome, SinkError};
 use tokio::time::sleep;
 
@@ -225,19 +225,50 @@ async fn slow_tenants_with_their_own_sinks_leave_memory_to_the_others() {
     }
 }
 
+fn eight_slots(sink: &Arc<Scripted>) -> RouteTable {
+    let mut options = DeliveryOptions::default();
+    options.concurrency = NonZeroUsize::new(8);
+    table([named("main", sink).with_options(options)])
+}
+
 #[tokio::test(start_paused = true)]
-async fn the_only_tenant_gets_every_slot_again_after_an_outage_of_timeouts() {
-    let sink = Scripted::new(|call| match call.at.as_secs() {
+async fn the_only_tenant_gets_every_slot_again_after_its_requests_have_hung() {
+    let outage = Scripted::new(|call| match call.at.as_secs() {
         ..60 => (NEVER, stored()),
         _ => (SECOND / 2, stored()),
     });
-    let outbox = outbox(0..2_000, "acme", "main");
-    let mut options = DeliveryOptions::default();
-    options.concurrency = NonZeroUsize::new(8);
-    let sinks = table([named("main", &sink).with_options(options)]);
-    let _running = start(outbox, settings(), sinks);
-    sleep(150 * SECOND).await;
-    let before = sink.calls().len();
-    sleep(10 * SECOND).await;
-    assert!(sink.calls().len() - before > 140);
+    let one_timeout = Scripted::new(|call| match (call.number, call.attempt) {
+        (20, 1) => (NEVER, stored()),
+        _ => (SECOND / 2, stored()),
+    });
+
+    for sink in [outage, one_timeout] {
+        let outbox = outbox(0..5_000, "acme", "main");
+        let running = start(outbox, settings(), eight_slots(&sink));
+        sleep(150 * SECOND).await;
+        let before = sink.calls().len();
+        sleep(10 * SECOND).await;
+        let calls = sink.calls().len() - before;
+        assert!(calls > 140, "{calls}");
+        running.run.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenants_whose_errors_come_late_delay_another_only_the_first_time() {
+    const BACKLOG: u64 = 6_000;
+    let sink = Scripted::new(|call| match call.at.as_secs() % 20 {
+        10..14 if call.number < BACKLOG => (3 * SECOND, busy()),
+        _ => (SECOND / 10, stored()),
+    });
+    let outbox = outbox(0..BACKLOG / 2, "acme", "main");
+    (BACKLOG / 2..BACKLOG).for_each(|number| outbox.push(&hook(number, "globex"), ["main"]));
+    let running = start(outbox, settings(), eight_slots(&sink));
+
+    sleep(20 * SECOND).await;
+    for number in BACKLOG..BACKLOG + 40 {
+        running.outbox.push(&hook(number, "healthy"), ["main"]);
+        sleep(SECOND).await;
+        assert!(sink.numbers().contains(&number), "{number}");
+    }
 }

@@ -276,6 +276,20 @@ fn the_default_limit_harms_no_random_endpoint() {
     check(seeds("ENDPOINT_SEEDS", sized(0..1, 0..12)).map(random));
 }
 
+/// A tenant's requests stop counting at its first error, so a few tenants give little evidence.
+#[test]
+fn a_few_tenants_do_not_keep_crashing_an_endpoint() {
+    let model = Model::new(8, 603).spread(Spread::Exponential);
+    let row = row(model.excess(Excess::Crashes(23)));
+
+    let tenants = sized(&[2][..], &[1, 2, 3]);
+    let outcomes = in_parallel(tenants.iter(), |tenants| {
+        block_on_paused(run(&row, Engine::Dispatcher, *tenants, true))
+    });
+    // After a pause of 23 seconds, the limit stays down for 460 of the run's 1,200 seconds.
+    assert!(outcomes.iter().all(|it| it.crashes <= 3), "{outcomes:?}");
+}
+
 /// The requests that are in flight at that moment time out, whatever the limit does afterwards.
 #[test]
 fn an_endpoint_that_loses_most_workers_gets_at_most_one_round_of_duplicates() {
