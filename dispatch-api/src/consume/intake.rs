@@ -96,8 +96,12 @@ impl Intake {
         let Some(free) = NonZeroUsize::new(room.saturating_sub(self.reserved)) else {
             return Next::Later;
         };
-        match self.max.map(|max| max.min(capacity)) {
-            Some(full) if free >= full && self.open < self.window => Next::Receive(full),
+
+        // In some optimized builds, Rust 1.95 turns `None` into `Some(0)` if `Option::map` applies
+        // `min` to a `NonZeroUsize`. The tests show this with `--profile simulation`.
+        let full = self.max.unwrap_or(capacity).min(capacity);
+        match self.max {
+            Some(_) if free >= full && self.open < self.window => Next::Receive(full),
             _ if self.open > 0 => Next::Later,
             Some(_) if self.has_backlog && !self.is_ordered => {
                 match *self.idle_until.get_or_insert(now + MIN_IDLE) {
