@@ -474,8 +474,17 @@ impl AdaptiveLimit {
 
         // The request that overloads a destination fails first. The errors that follow it can be
         // those of older requests, which departed under a lower load.
-        if is_frequent && self.period.error_load > floor {
-            self.halve(sample, floor, true, now);
+        let in_flight = self.period.error_load;
+        if is_frequent && in_flight > floor {
+            self.halve(
+                Sample {
+                    in_flight,
+                    ..sample
+                },
+                floor,
+                true,
+                now,
+            );
         }
     }
 

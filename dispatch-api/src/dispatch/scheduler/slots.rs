@@ -10,7 +10,7 @@
 //!   slots.
 //! - A *failing* lane keeps failing or is throttled, but gets its responses quickly.
 //! - A *slow* lane is overdue, as `lane` defines it, or has hung in the last 10 minutes. The only
-//!   lane of a destination is never slow.
+//!   lane of a destination is not restricted to the slots of slow lanes.
 //! - A *hanging* lane was overdue when it last failed. Hanging lanes get one slot each, and a
 //!   quarter of the slots together.
 //!
