@@ -65,9 +65,14 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
         written.unwrap_or_default()
     );
     if let Ok(undone) = &restored.undone {
+        // A deletion must be repeated before the changes that define the tenant's successor.
+        let (deletions, others): (Vec<_>, Vec<_>) = (undone.actions.iter())
+            .partition(|it| matches!(it, Action::Erased { .. } | Action::Deleted { .. }));
+        let deletions = deletions.into_iter().map(describe_action);
+        let others = others.into_iter().map(describe_action);
         let changes = undone.definitions.iter();
         let changes = changes.map(|(key, change)| describe_change(key, *change));
-        for line in changes.chain(undone.actions.iter().map(describe_action)) {
+        for line in deletions.chain(changes).chain(others) {
             text += &format!("{}\n", escape(&line));
         }
     }

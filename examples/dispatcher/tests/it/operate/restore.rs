@@ -83,13 +83,13 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
     assert_eq!(
         lines[1..lines.len() - 1],
         [
+            "tenant sourced: deleted after the backup; its backlog in the backup is pending again",
             "tenant acme: changed after the backup; its earlier definition applies again",
             "source acme.own: created after the backup; it no longer exists",
             "tenant gone: deleted after the backup; it exists again",
             "tenant late: created after the backup; it no longer exists",
             "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
             "source sourced.own: deleted after the backup; it exists again",
-            "tenant sourced: deleted after the backup; its backlog in the backup is pending again",
         ]
     );
     has(&restored.stderr, "dispatcher tenants resume acme");
