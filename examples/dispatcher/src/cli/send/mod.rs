@@ -28,7 +28,7 @@
 //! | `TenantPaused`, `SinkPaused` | The tenant, or one of the hook's sinks, is paused |
 //! | `BrokenDefinition` | The stored tenant or source cannot be decrypted or built |
 //! | `UnknownTenant` | The tenant is not declared, and the source lacks `trust_url_tenant` |
-//! | `TenantRemoved` | The tenant had its own sinks and is no longer defined, or its name is deleted, or it was deleted after the hook's `received_at` or during the run |
+//! | `TenantRemoved` | The tenant had its own sinks and is no longer defined, or its name is deleted, or it was deleted after the hook's `received_at` or during the run, or the line is a dead letter with this code and a `received_at`, and the name has been reused |
 //!
 //! The run follows changes through the admin API within about a second. A swap moves its pending
 //! deliveries, and a pause holds them. It reads the configuration file only once, and warns if the
