@@ -309,8 +309,11 @@ async fn a_mailgun_token_carries_one_body_even_without_deduplication() {
 #[tokio::test]
 async fn a_mailgun_token_admits_no_hook_of_another_tenant() {
     let mailgun = &vectors()["mailgun"];
-    let host =
-        Host::new(&mailgun.source("mailgun", "provider = 'mailgun'\ntrust_url_tenant = true"));
+    let host = Host::new(&format!(
+        "[sources.mailgun]\nprovider = 'mailgun'\nsinks = ['main']\ntrust_url_tenant = true\n\
+         expose_signature = true\n{}",
+        mailgun.keys
+    ));
     host.set_time(NOW);
     for path in ["acme/mailgun", "globex/mailgun"] {
         mailgun.hooks[0].send(&host, path).await;
@@ -320,7 +323,7 @@ async fn a_mailgun_token_admits_no_hook_of_another_tenant() {
 
 #[test]
 fn a_preset_with_another_signed_text_needs_no_nonce() {
-    let keys = "provider = 'mailgun'\ntenant = 'default'\nverify.signed = '{ts}{json:token}'";
+    let keys = "provider = 'mailgun'\nverify.signed = '{ts}{json:token}'";
     assert_eq!(
         config(&vectors()["mailgun"].source("mailgun", keys)).warnings,
         []
@@ -370,8 +373,8 @@ fn configurations_that_lose_or_admit_hooks_later_get_a_warning() {
         (APP, "provider = 'stripe', sinks = ['app'], forward_headers = ['user-agent']", ""),
         (APP, "provider = 'stripe', sinks = ['main']", ""),
         (APP, "provider = 'github', sinks = ['app']", ""),
-        ("store.keep = '1h'", "provider = 'mailgun', sinks = ['main']", "sources.a.verify.tolerance_seconds: exceeds store.keep"),
-        ("store.keep = '12h'", "provider = 'mailgun', sinks = ['main']", ""),
+        ("store.keep = '1h'", "provider = 'mailgun', tenant = 'default', sinks = ['main']", "sources.a.verify.tolerance_seconds: exceeds store.keep"),
+        ("store.keep = '12h'", "provider = 'mailgun', tenant = 'default', sinks = ['main']", ""),
     ];
     for (more, source, expected) in cases {
         // Every sink must be in use, or it would get a warning of its own.

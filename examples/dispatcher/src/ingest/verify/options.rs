@@ -227,13 +227,13 @@ impl RawVerify {
     }
 
     /// Whether whoever receives a hook's body can pass verification with its signature or token.
+    /// A nonce does not prevent that, because the store forgets it when the hook is deleted.
     pub(in crate::ingest) fn is_exposed_by_body(&self) -> bool {
         let alternatives = self.alternatives.iter().flatten();
         let mut forms = alternatives
             .map(|form| form.clone().over(self))
             .chain([self.clone()]);
-        self.location == Some(Location::Json)
-            || forms.any(|form| form.signature_json.is_some() && form.nonce_json.is_none())
+        self.location == Some(Location::Json) || forms.any(|form| form.signature_json.is_some())
     }
 
     /// Whether the signature covers this field of the whole body, and the timestamp.

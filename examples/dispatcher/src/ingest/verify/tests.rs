@@ -262,9 +262,7 @@ fn a_source_is_not_shared_if_its_bodies_let_one_tenant_post_to_another() {
         (GRAPH, "tenant = 'default'", ""),
         (GRAPH, "expose_signature = true", ""),
         (GRAPH, "expose_signature = true; tenant = 'acme'", IGNORED),
-        // The store accepts a nonce once, whatever the tenant.
-        (MAILGUN, "", ""),
-        (MAILGUN, "verify.signed = '{ts}{json:id}'", REQUIRED),
+        (MAILGUN, "", REQUIRED),
         (HMAC, "verify.signature_header = 'x-mac'", ""),
         (HMAC, "verify.signature_json = 'mac'", REQUIRED),
         (TOKEN, "", ""),

@@ -131,7 +131,7 @@ async fn a_sources_own_scheme_and_a_users_body_are_signed() {
     let sources = CUSTOM.map(|(name, verify)| {
         format!(
             "sources.{name} = {{ verify = {{ {verify} }}, event_type.header = 'x-kind', \
-             dedupe.json = 'meta.id', sinks = ['main'] }}\n"
+             dedupe.json = 'meta.id', tenant = 'default', sinks = ['main'] }}\n"
         )
     });
     let workplace = Workplace::new(&config(&sources.concat()));
