@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use dispatch_api::routes::{RouteChange, TenantRoutes};
@@ -61,6 +61,7 @@ impl Service {
         let mut tenants = Tenants::load(&mut config, observed, None);
         found.holds_deliveries = tenants.holds_deliveries();
 
+        let created_at = progress.and_then(created_at);
         let (record, store) = match progress {
             Some(path) => (
                 Record::Progress,
@@ -69,7 +70,7 @@ impl Service {
             None => record::open_configured(&config, &found)?,
         };
         if record == Record::Progress {
-            let resumed = resume(&store, &mut tenants).await;
+            let resumed = resume(&store, created_at, &mut tenants).await;
             resumed.map_err(|error| format!("--progress: {}", cause(&error)))?;
         }
 
@@ -163,14 +164,32 @@ impl Service {
     }
 }
 
+/// When a file was created, in milliseconds since the Unix epoch.
+fn created_at(file: &Path) -> Option<i64> {
+    let created = file.metadata().and_then(|it| it.created()).ok()?;
+    i64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+}
+
 /// Applies to the hooks of an earlier run what the service has changed since they were read.
-async fn resume(store: &Sqlite, tenants: &mut Tenants) -> Result<(), StoreError> {
-    let Some(began_at) = store.first_accepted_at().await? else {
+/// `created_at` is the time of the progress file, if the file existed before this run.
+async fn resume(
+    store: &Sqlite,
+    created_at: Option<i64>,
+    tenants: &mut Tenants,
+) -> Result<(), StoreError> {
+    // The file is older than its hooks if the first lines were rejected, and newer if it is a copy.
+    let accepted_at = store.first_accepted_at().await?;
+    let Some(began_at) = accepted_at.into_iter().chain(created_at).min() else {
         return Ok(());
     };
 
+    let deleted = tenants.delete_since(began_at);
+    if accepted_at.is_none() {
+        return Ok(());
+    }
+
     let store: &dyn Backend = store;
-    for tenant in tenants.delete_since(began_at) {
+    for tenant in deleted {
         store.end_tenant(tenant).await?;
     }
     store.router().refresh().await?;

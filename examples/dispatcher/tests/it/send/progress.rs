@@ -98,6 +98,26 @@ async fn a_resumed_run_gives_nothing_to_the_next_tenant_with_a_name() {
     }
 }
 
+async fn rejected_lines_do_not_reach_the_next_tenant_with_a_name() {
+    let host = host().await;
+    host.workplace.write("hooks.jsonl", &hooks("acme", 2));
+    host.post("/v1/tenants/acme/pause").await;
+    has(&finish(start(&host)).await.stdout, "TenantPaused");
+
+    host.post("/v1/tenants/acme/resume").await;
+    host.delete("/v1/tenants/acme", 200).await;
+    let sinks = json!({"sinks": [host.sink("out", "new")]});
+    host.call(Method::PUT, REUSE_ACME, sinks, 200).await;
+
+    has(&finish(start(&host)).await.stdout, "TenantRemoved");
+    host.expect("new", &[]).await;
+
+    // A new backfill is meant for the new tenant.
+    std::fs::remove_dir_all(host.workplace.path("backfill")).unwrap();
+    assert_eq!(finish(start(&host)).await.status, 0);
+    host.expect("new", &["hook 0", "hook 1"]).await;
+}
+
 async fn a_resumed_run_retries_what_the_interrupted_one_rejected() {
     let host = host().await;
     let rejected = hooks("initech", 2) + "not JSON\n" + &hooks("hooli", 1);
@@ -118,6 +138,7 @@ on_both_stores!(
     a_resumed_run_retries_what_the_interrupted_one_rejected,
     a_resumed_run_follows_a_swap_and_a_pause,
     a_resumed_run_gives_nothing_to_the_next_tenant_with_a_name,
+    rejected_lines_do_not_reach_the_next_tenant_with_a_name,
 );
 
 #[tokio::test]
