@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::machine::{reserve_slot, spare_files};
 use crate::test_size::sized;
-use crate::wait::HANG_TIMEOUT;
+use crate::wait::{HANG_TIMEOUT, until};
 
 const CONFIG: &str = r#"
 [http]
@@ -451,10 +451,9 @@ async fn sources_are_swapped_while_it_runs_and_a_stop_lets_requests_end() {
     drop(clock);
 
     assert_eq!(answer(idle).await, " | ");
-    assert!(
-        TcpStream::connect(host.address).await.is_err(),
-        "it listens no more"
-    );
+    // A process that another test is starting holds a copy of the socket until its `exec`.
+    let is_closed = async || TcpStream::connect(host.address).await.is_err();
+    until("a closed listener", is_closed).await;
     running.write_all(rest.as_bytes()).await.unwrap();
     assert!(answer(running).await.starts_with("201 Created"));
     host.running.await.unwrap();
