@@ -7,8 +7,9 @@
 //! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
 //! hang, or plus the delays that their throttles request. Three kinds of delivery must still wait
 //! until the failing hooks before them have been tried: one at a sink that keeps order, one with
-//! newer failing hooks behind it, and a retry. The failing hooks are tried at 32 per minute or more,
-//! or at one per timeout if they hang.
+//! newer failing hooks behind it, and a retry. The failing hooks are tried at 32 per minute or more.
+//! If they hang, each takes a timeout, and they also wait for the delays between rounds of probes
+//! and for the turns of other hanging lanes.
 
 use std::time::Duration;
 
