@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use dispatch_api::routes::{RouteChange, TenantRoutes};
@@ -39,6 +39,8 @@ impl Service {
         input: &str,
         progress: Option<&Path>,
     ) -> Result<(Self, Sqlite), String> {
+        // Before the tenants are read, so that no deletion falls between the two.
+        let now = config.services.unix_ms().cast_signed();
         let mut observer = Observer::new(config.store.clone().unwrap_or_else(default_store));
         let observed = observer.poll().await.map_err(|error| {
             let location = observer.location();
@@ -61,7 +63,6 @@ impl Service {
         let mut tenants = Tenants::load(&mut config, observed, None);
         found.holds_deliveries = tenants.holds_deliveries();
 
-        let created_at = progress.and_then(created_at);
         let (record, store) = match progress {
             Some(path) => (
                 Record::Progress,
@@ -70,7 +71,7 @@ impl Service {
             None => record::open_configured(&config, &found)?,
         };
         if record == Record::Progress {
-            let resumed = resume(&store, created_at, &mut tenants).await;
+            let resumed = resume(&store, now, &mut tenants).await;
             resumed.map_err(|error| format!("--progress: {}", cause(&error)))?;
         }
 
@@ -164,22 +165,13 @@ impl Service {
     }
 }
 
-/// When a file was created, in milliseconds since the Unix epoch.
-fn created_at(file: &Path) -> Option<i64> {
-    let created = file.metadata().and_then(|it| it.created()).ok()?;
-    i64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
-}
-
-/// Applies to the hooks of an earlier run what the service has changed since they were read.
-/// `created_at` is the time of the progress file, if the file existed before this run.
-async fn resume(
-    store: &Sqlite,
-    created_at: Option<i64>,
-    tenants: &mut Tenants,
-) -> Result<(), StoreError> {
-    // The file is older than its hooks if the first lines were rejected, and newer if it is a copy.
+/// Applies to the hooks of an earlier run what the service has changed since they were read. A run
+/// with a new file records that it began at `now`.
+async fn resume(store: &Sqlite, now: i64, tenants: &mut Tenants) -> Result<(), StoreError> {
+    // A store that `send` used without `--progress` has hooks, but no recorded start.
     let accepted_at = store.first_accepted_at().await?;
-    let Some(began_at) = accepted_at.into_iter().chain(created_at).min() else {
+    let recorded = store.record_run_start(accepted_at.unwrap_or(now)).await?;
+    let Some(began_at) = recorded.or(accepted_at) else {
         return Ok(());
     };
 

@@ -109,6 +109,11 @@ async fn rejected_lines_do_not_reach_the_next_tenant_with_a_name() {
     let sinks = json!({"sinks": [host.sink("out", "new")]});
     host.call(Method::PUT, REUSE_ACME, sinks, 200).await;
 
+    // A copy of the file is newer than the deletion, and continues the same run.
+    let [file, copy] = ["backfill/run.db", "copy.db"].map(|name| host.workplace.path(name));
+    std::fs::copy(&file, &copy).unwrap();
+    std::fs::rename(copy, file).unwrap();
+
     has(&finish(start(&host)).await.stdout, "TenantRemoved");
     host.expect("new", &[]).await;
 
