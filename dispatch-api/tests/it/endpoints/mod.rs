@@ -290,6 +290,21 @@ fn a_few_tenants_do_not_keep_crashing_an_endpoint() {
     assert!(outcomes.iter().all(|it| it.crashes <= 3), "{outcomes:?}");
 }
 
+/// With such latencies, the tenant whose requests meet the crash often counts as slow.
+#[test]
+fn the_limit_learns_from_a_crash_whichever_tenant_meets_it() {
+    let latencies = sized(595..596, 595..601);
+    let outcomes = in_parallel(latencies, |millis| {
+        let model = Model::new(8, millis).spread(Spread::Exponential);
+        let row = row(model.excess(Excess::Crashes(23)));
+        block_on_paused(run(&row, Engine::Dispatcher, 2, true))
+    });
+
+    // One crash, and one more each time that the limit has stayed down for 460 seconds.
+    let has_learned = |it: &Outcome| it.crashes as u64 <= 1 + it.took.as_secs() / 460;
+    assert!(outcomes.iter().all(has_learned), "{outcomes:?}");
+}
+
 /// The requests that are in flight at that moment time out, whatever the limit does afterwards.
 #[test]
 fn an_endpoint_that_loses_most_workers_gets_at_most_one_round_of_duplicates() {

@@ -148,8 +148,12 @@ impl<T> Destination<T> {
             return;
         };
         adaptive.doubt();
+
+        // A slow lane explains its own timeouts and throttles, but not its other errors. Those can be
+        // the only sign of a crash, if its requests are the ones in flight.
+        let is_slow = permit.class != Class::Fast && (is_throttle || is_timeout);
         if let Some(sample) = permit.sample
-            && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
+            && self.yardstick.is_representative(is_slow, evidence.departed)
         {
             // One tenant's failures must not reduce the slots of the others.
             let floor = match self.yardstick.has_several_lanes {
