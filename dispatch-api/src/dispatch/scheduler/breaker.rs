@@ -114,6 +114,8 @@ pub(in crate::dispatch) struct Evidence {
     pub(in crate::dispatch) is_config: bool,
     /// The error is a `Config` error without a grace period.
     pub(in crate::dispatch) is_final: bool,
+    /// The hook's retry policy limits the number of its attempts.
+    pub(in crate::dispatch) has_attempt_limit: bool,
     /// The shortest delay that a breaker may open with.
     pub(in crate::dispatch) min_delay: Duration,
     pub(in crate::dispatch) jitter: Draw,

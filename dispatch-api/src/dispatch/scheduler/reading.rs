@@ -5,20 +5,34 @@
 //! claims therefore alternate between both ends of the backlog.
 //!
 //! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
-//! hang, or plus the delays that their throttles request. Three kinds of delivery must still wait
-//! until the failing hooks before them have been tried: one at a sink that keeps order, one with
-//! newer failing hooks behind it, and a retry. The failing hooks are tried at 32 per minute or more.
-//! If they hang, each takes a timeout, and they also wait for the delays between rounds of probes
-//! and for the turns of other hanging lanes.
+//! hang, or plus the delays that their throttles request.
+//!
+//! A new hook may fail too, and its retry is at neither end. After a failure at the newest end, the
+//! next turn of that end therefore also admits the retry of the due hook that was accepted last. A
+//! failure in such a turn makes the next one an ordinary turn again, so that retries cannot crowd out
+//! the untried hooks. No retry is admitted if the retry policy limits the number of attempts, because
+//! an outage would then use up those of the newest hooks.
+//!
+//! Three kinds of delivery must still wait until the failing hooks before them have been tried: one
+//! at a sink that keeps order, one with newer failing hooks behind it, and a retry that does not
+//! qualify. The failing hooks are tried at about 32 per minute or more. If they hang, each takes a
+//! timeout, and they also wait for the delays between rounds of probes and for the turns of other
+//! hanging lanes.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::breaker::THRESHOLD;
+use super::breaker::{Evidence, THRESHOLD};
 
 /// The oldest hooks are tried again after this long, even if the newest keep succeeding.
 const MAX_NEWEST_TIME: Duration = Duration::from_secs(5);
+/// An outbox looks for the newest retry among this many unclaimed deliveries of a lane, those that
+/// became due last. The candidate is the one that was accepted last.
+pub const NEWEST_RETRY_WINDOW: usize = 256;
+/// The candidate qualifies if it has had this many attempts. Otherwise no retry does.
+pub const NEWEST_RETRY_ATTEMPTS: RangeInclusive<u32> = 1..=4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::dispatch) enum End {
@@ -26,6 +40,8 @@ pub(in crate::dispatch) enum End {
     Oldest,
     /// The newest hooks that have not been tried.
     Newest,
+    /// The newest hook if it is a retry that qualifies, and otherwise the same as `Newest`.
+    NewestRetry,
 }
 
 /// The end that the next claim reads, and the recent results at both ends.
@@ -39,6 +55,8 @@ pub(super) struct Reading {
     has_newest_succeeded: bool,
     /// The time of the first success at the newest end since the last failure at the oldest end.
     newest_since: Option<Instant>,
+    /// Whether the next turn of the newest end admits a retry.
+    is_turn_of_retry: bool,
 }
 
 impl Reading {
@@ -57,11 +75,17 @@ impl Reading {
         }
     }
 
-    pub(super) fn failed(&mut self, end: End) {
-        match end {
-            End::Newest => self.next = End::Oldest,
-            End::Oldest => self.set_failures(self.failures + 1),
+    pub(super) fn failed(&mut self, end: End, evidence: &Evidence) {
+        if end != End::Oldest {
+            self.is_turn_of_retry = end == End::Newest && !evidence.has_attempt_limit;
         }
+        self.leave(end);
+    }
+
+    /// Records a throttle. It starts no turn of a retry, because a second throttle of the same hook
+    /// would not be recognized as a rate limit.
+    pub(super) fn throttled(&mut self, end: End) {
+        self.leave(end);
     }
 
     /// Records a request that failed after a long time. One such failure at the oldest end is
@@ -72,10 +96,21 @@ impl Reading {
         }
     }
 
+    /// Counts an unsuccessful request toward leaving its end.
+    fn leave(&mut self, end: End) {
+        match end {
+            End::Oldest => self.set_failures(self.failures + 1),
+            End::Newest | End::NewestRetry => self.next = End::Oldest,
+        }
+    }
+
     fn set_failures(&mut self, failures: usize) {
         self.failures = failures;
         if failures >= THRESHOLD {
-            self.next = End::Newest;
+            self.next = match self.is_turn_of_retry {
+                true => End::NewestRetry,
+                false => End::Newest,
+            };
             self.newest_since = None;
         }
     }

@@ -8,6 +8,7 @@ mod limits;
 mod open_files;
 mod order;
 mod pausing;
+mod poison;
 mod routing;
 mod routing_outbox;
 mod settling;

@@ -123,6 +123,9 @@ impl Connection {
             let rows = self.query(|db| db.newest(&searches)).await?;
             self.state().skip_to_newest(&mut plan, &searches, rows);
         }
+        if searches.iter().any(|search| search.wants_retry) {
+            plan.skip_to_retries(self.query(|db| db.newest_retry(&searches)).await?);
+        }
         while !plan.reads.is_empty() {
             let basis = self.state().begin_read(&mut plan);
             let revision = self.state().rounds.revision();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use dispatch_api::__private::KeyEffect;
+use dispatch_api::__private::{KeyEffect, NEWEST_RETRY_ATTEMPTS};
 use dispatch_api::dispatch::{End, Ended};
 
 use super::database::{Database, Queued, Row, RowId};
@@ -227,6 +227,23 @@ impl Database {
             rows.extend(due.skip_while(|row| row.is_retry).take(search.max_rows));
         }
         rows
+    }
+
+    /// No lane has more deliveries than the statement compares.
+    pub(super) fn newest_retry(&mut self, searches: &[Search]) -> Vec<Cursor> {
+        self.run_triggers();
+        let searches = searches.iter().filter(|search| search.wants_retry);
+        let retries = searches.filter_map(|search| {
+            let lane = search.first_skipped.lane.clone();
+            let places = self.unclaimed(&lane, &[]).into_iter();
+            let due = places.filter(|place| place.due <= self.now());
+            let Place { due, hook } = due.max_by_key(|place| place.hook)?;
+            let attempts = self.pending[&(hook, lane.sink.clone())].tries.attempts;
+            NEWEST_RETRY_ATTEMPTS
+                .contains(&attempts)
+                .then_some(Cursor { lane, due, hook })
+        });
+        retries.collect()
     }
 
     /// Returns whether the lease owns the lane afterward.

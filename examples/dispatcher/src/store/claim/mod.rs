@@ -92,7 +92,7 @@ pub(crate) use self::plan::{Plan, SETTLEMENT_INTERVAL};
 pub(crate) use self::poll::LaneChange;
 use self::poll::PollState;
 use self::preclaims::Preclaims;
-pub(crate) use self::read::{ClaimRow, NewestRow, Response};
+pub(crate) use self::read::{ClaimRow, NewestRow, Response, Search};
 use self::rotation::Rotation;
 use self::rounds::Rounds;
 use self::spans::LaneSpans;
@@ -102,7 +102,6 @@ pub(crate) use self::{
     claims::Ordering,
     keys::KeyEntry,
     plan::LaneRead,
-    read::Search,
     spans::{SpanRow, Start},
 };
 use crate::model::{BLOCKED, Cursor, Lane};

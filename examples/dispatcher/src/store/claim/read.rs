@@ -22,6 +22,8 @@ pub(crate) struct Search {
     pub(crate) first_skipped: Cursor,
     last_skipped_due: i64,
     pub(crate) max_rows: usize,
+    /// Whether the lane's newest retry takes precedence, if it qualifies.
+    pub(crate) wants_retry: bool,
     #[serde(skip)]
     began_at: i64,
 }
@@ -57,6 +59,20 @@ pub(crate) enum ClaimRow {
     Fenced,
 }
 
+impl Plan {
+    /// Lets the read of each of these lanes take only the retry at the cursor.
+    pub(crate) fn skip_to_retries(&mut self, retries: Vec<Cursor>) {
+        let retries = retries.into_iter().map(|retry| (retry.lane.clone(), retry));
+        let mut retries = HashMap::<_, _>::from_iter(retries);
+        for read in &mut self.reads {
+            if let Some(retry) = retries.remove(&read.start.cursor.lane) {
+                read.start.cursor = retry;
+                read.max_rows = 1;
+            }
+        }
+    }
+}
+
 impl NodeState {
     /// The searches for the lanes whose oldest deliveries keep failing.
     pub(crate) fn searches(&self, plan: &Plan, claim: &Gate) -> Vec<Search> {
@@ -75,6 +91,7 @@ impl NodeState {
                 },
                 last_skipped_due: skip.last_due,
                 max_rows: read.max_rows,
+                wants_retry: claim.wants_newest_retry(&lane.sink, &lane.tenant),
                 began_at: now,
             })
         });

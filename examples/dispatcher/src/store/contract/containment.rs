@@ -26,6 +26,7 @@ use crate::wait::until;
 on_both_stores!(
     good_hooks_pass_a_run_of_poison_hooks,
     good_hooks_are_found_behind_any_number_of_retries,
+    the_retry_of_a_new_hook_passes_a_run_of_poison_hooks,
     a_pause_does_not_count_as_retry_time,
     a_grace_period_is_stored_and_outlasts_a_pause,
     a_claimed_delivery_has_an_age,
@@ -35,7 +36,8 @@ on_both_stores!(
     dead_letters_leave_other_tenants_some_history,
 );
 
-/// Fails the hooks whose body is `poison`, and counts the requests.
+/// Fails the hooks whose body is `poison`, and the first request whose body is `flaky`. It counts the
+/// requests.
 #[derive(Debug, Default)]
 struct Picky(Mutex<Requests>);
 
@@ -44,6 +46,7 @@ struct Requests {
     total: usize,
     successes: usize,
     until_last_success: usize,
+    has_seen_flaky: bool,
 }
 
 #[async_trait]
@@ -51,7 +54,9 @@ impl Sink for Picky {
     async fn deliver(&self, hook: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
         let mut counts = self.0.lock().unwrap();
         counts.total += 1;
-        if **hook.body() == *b"poison" {
+        let is_flaky = **hook.body() == *b"flaky";
+        let is_first_flaky = is_flaky && !std::mem::replace(&mut counts.has_seen_flaky, true);
+        if is_first_flaky || **hook.body() == *b"poison" {
             return Err(transient());
         }
         counts.successes += 1;
@@ -82,6 +87,13 @@ async fn good_hooks_are_found_behind_any_number_of_retries(store: Fixture) {
     add_hooks(&store, "good", 20).await;
     store.settle(tried, retry(Duration::from_millis(100))).await;
     expect_good_hooks(&store, 20).await;
+}
+
+async fn the_retry_of_a_new_hook_passes_a_run_of_poison_hooks(store: Fixture) {
+    add_hooks(&store, "poison", 1_000).await;
+    add_hooks(&store, "flaky", 1).await;
+    add_hooks(&store, "good", 20).await;
+    expect_good_hooks(&store, 21).await;
 }
 
 async fn add_hooks(store: &Fixture, body: &str, count: usize) {

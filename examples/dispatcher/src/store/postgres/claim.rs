@@ -1,6 +1,7 @@
 //! Runs the statements of a claim, as [`crate::store::claim`] plans them.
 
 use dispatch_api::__private::prelude::*;
+use dispatch_api::__private::{NEWEST_RETRY_ATTEMPTS, NEWEST_RETRY_WINDOW};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, OutboxError, Tries};
 use dispatch_api::message::EnvelopeId;
@@ -9,9 +10,9 @@ use tokio_postgres::Row;
 use super::query::{Commit, Query, json};
 use super::rows::{FromRow as _, decode_next};
 use super::{Postgres, queries};
-use crate::model::{Delivery, Key, Lane, Origin, Result, Target, corrupt, request};
+use crate::model::{Cursor, Delivery, Key, Lane, Origin, Result, Target, corrupt, request};
 use crate::routing::{Gate, Router};
-use crate::store::claim::{Basis, ClaimRow, NewestRow, Plan, Response};
+use crate::store::claim::{Basis, ClaimRow, NewestRow, Plan, Response, Search};
 use crate::store::newest::MAX_RETRIES_READ;
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
@@ -58,6 +59,9 @@ impl Postgres {
             let rows = NewestRow::from_rows(&rows)?;
             self.state().skip_to_newest(&mut plan, &searches, rows);
         }
+        if searches.iter().any(|search| search.wants_retry) {
+            plan.skip_to_retries(self.newest_retries(&searches).await?);
+        }
 
         while !plan.reads.is_empty() {
             let basis = self.state().begin_read(&mut plan);
@@ -72,6 +76,15 @@ impl Postgres {
         // Even without transitions, this releases the owned lanes that have nothing in flight.
         let unused = self.state().end_claim(plan, claim);
         self.apply(&unused).await
+    }
+
+    async fn newest_retries(&self, searches: &[Search]) -> Result<Vec<Cursor>> {
+        let (lanes, window) = (json(&searches), NEWEST_RETRY_WINDOW as i64);
+        let attempts = Vec::from_iter(NEWEST_RETRY_ATTEMPTS.map(u32::cast_signed));
+        let rows = self
+            .query(&queries::NEWEST_RETRY, &[&lanes, &window, &attempts])
+            .await?;
+        Cursor::from_rows(&rows)
     }
 
     async fn read_lanes(&self, node: i64, plan: &Plan, basis: &Basis) -> Result<Response> {

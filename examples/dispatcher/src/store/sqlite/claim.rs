@@ -12,6 +12,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use dispatch_api::__private::{NEWEST_RETRY_ATTEMPTS, NEWEST_RETRY_WINDOW};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
@@ -189,11 +190,16 @@ impl Writer {
         let skipped = claim.skipped_sources(sink, tenant);
         let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
 
-        // For a failing lane, the dispatcher may request the newest untried deliveries. If there
-        // are any, start at the oldest of those found instead of at the cursor.
-        let newest = match claim.wants_newest(sink, tenant) {
-            true => self.newest_untried(lane, turn, round.now)?,
-            false => Vec::new(),
+        // For a failing lane, the dispatcher may request the newest deliveries. If there are any,
+        // start at the oldest of those found instead of at the cursor.
+        let newest = if claim.wants_newest_retry(sink, tenant)
+            && let Some(retry) = self.newest_retry(lane, round.now)?
+        {
+            vec![retry]
+        } else if claim.wants_newest(sink, tenant) {
+            self.newest_untried(lane, turn, round.now)?
+        } else {
+            Vec::new()
         };
         let (start, turn) = newest
             .last()
@@ -267,6 +273,27 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// The lane's due delivery that was accepted last, if it is a retry that qualifies.
+    fn newest_retry(&self, lane: &Lane, now: i64) -> rusqlite::Result<Option<Place>> {
+        let Lane { sink, tenant } = lane;
+        let mut statement = self.db.prepare_cached(&NEWEST)?;
+        let mut rows = statement.query(params![sink, tenant, i64::MIN, now, i64::MAX])?;
+
+        let mut recent = Vec::new();
+        while recent.len() < NEWEST_RETRY_WINDOW
+            && let Some(row) = rows.next()?
+        {
+            let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
+            if !self.lanes.claimed.contains_key(&(hook, sink.clone())) {
+                recent.push((Place { due, hook }, attempts));
+            }
+        }
+
+        let newest = recent.into_iter().max_by_key(|(place, _)| place.hook);
+        let retry = newest.filter(|(_, attempts)| NEWEST_RETRY_ATTEMPTS.contains(attempts));
+        Ok(retry.map(|(place, _)| place))
     }
 
     /// The lane's last run of unclaimed deliveries that were never tried, newest first.

@@ -36,6 +36,7 @@ statements! {
     MEASURE_HOOKS: include_str!("measure_hooks.sql");
     MOVE: include_str!("move.sql");
     NEWEST: include_str!("newest.sql");
+    NEWEST_RETRY: include_str!("newest_retry.sql");
     OLDEST: include_str!("oldest.sql");
     OWN: include_str!("own.sql");
     PARK_KEYS: include_str!("park_keys.sql");

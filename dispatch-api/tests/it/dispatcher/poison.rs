@@ -1,0 +1,81 @@
+//! Tests how the hooks of a tenant get past a run of its poison hooks, which always fail.
+
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::dispatch::DispatchSettings;
+use dispatch_api::routes::DeliveryOptions;
+use tokio::time::sleep;
+
+use crate::support::{
+    Running, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table,
+};
+
+const MILLI: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// The length of the run. The later hooks have higher numbers.
+const RUN: u64 = 5_000;
+
+/// Starts a dispatcher on a run of poison hooks.
+fn start_on_a_run(sink: &Arc<Scripted>, settings: DispatchSettings) -> Running {
+    let mut options = DeliveryOptions::default();
+    options.concurrency = NonZeroUsize::new(4);
+    let sinks = table([named("main", sink).with_options(options)]);
+    start(outbox(0..RUN, "acme", "main"), settings, sinks)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_new_hook_passes_the_run() {
+    // The duration of a failure of the poison hooks and of the new hook, and its number of failures.
+    let cases = [
+        (MILLI, MILLI, 1),
+        (MILLI, MILLI, 4),
+        (TIMEOUT, MILLI, 1),
+        (TIMEOUT, TIMEOUT, 1),
+        (TIMEOUT, TIMEOUT, 4),
+    ];
+
+    for case @ (poison_takes, failure_takes, failures) in cases {
+        let sink = Scripted::new(move |call| match call.number {
+            ..RUN => (poison_takes, busy()),
+            _ if call.attempt <= failures => (failure_takes, busy()),
+            _ => (MILLI, stored()),
+        });
+        let running = start_on_a_run(&sink, settings());
+        sleep(600 * SECOND).await;
+
+        running.outbox.push(&hook(RUN, "acme"), ["main"]);
+        sleep((30 * SECOND + 6 * poison_takes) * (failures + 1)).await;
+        assert_eq!(running.outbox.len() as u64, RUN, "{case:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retries_of_new_poison_hooks_do_not_crowd_out_good_hooks() {
+    let sink = Scripted::new(|call| match call.number {
+        number if number < RUN || number % 2 == 1 => (TIMEOUT, busy()),
+        _ => (MILLI, stored()),
+    });
+    let running = start_on_a_run(&sink, settings());
+    sleep(600 * SECOND).await;
+
+    // Each good hook has a newer poison hook behind it.
+    for good in (RUN..RUN + 100).step_by(2) {
+        running.outbox.push(&hook(good, "acme"), ["main"]);
+        running.outbox.push(&hook(good + 1, "acme"), ["main"]);
+        sleep(8 * TIMEOUT).await;
+    }
+    sleep(8 * TIMEOUT).await;
+    assert_eq!(running.outbox.len() as u64, RUN + 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_use_up_the_limited_attempts_of_the_newest_hooks() {
+    let sink = Scripted::new(|_| (MILLI, busy()));
+    let mut settings = settings();
+    settings.retry.max_attempts = NonZeroU32::new(3);
+    let _running = start_on_a_run(&sink, settings);
+    sleep(600 * SECOND).await;
+    assert!(sink.calls().iter().all(|call| call.attempt == 1));
+}
