@@ -34,6 +34,8 @@ pub(super) struct Sending<'a> {
     /// The numbers of the sinks that have been on a route.
     ever_routed: HashSet<usize>,
     has_unfinished_drain: bool,
+    /// The sinks at which a send has met a fault. Their latest request may have failed.
+    disturbed: Vec<Spec>,
     spawned: Vec<Spawned>,
     ledger: Vec<Vec<Entry>>,
 }
@@ -83,6 +85,7 @@ impl<'a> Sending<'a> {
             ever_routed: HashSet::from([shared.model.number]),
             shared,
             has_unfinished_drain: false,
+            disturbed: Vec::new(),
             spawned: Vec::new(),
             ledger: Vec::new(),
         }
@@ -215,7 +218,28 @@ impl<'a> Sending<'a> {
         }))
     }
 
+    /// Lets a send succeed at the tenant's sink, if its latest request may have failed. A swap moves
+    /// the pending sends of a failing sink, which `rescue` checks. Here, they must stay.
+    async fn recover(&mut self, tenant: &'static str) {
+        if !self.disturbed.contains(&self.sink_of(tenant).spec) {
+            return;
+        }
+
+        let hooks = vec![Hook {
+            tenant,
+            via: Via::Sender,
+            is_large: false,
+            polls: None,
+        }];
+        let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
+        self.ledger.push(delivering.await);
+    }
+
     async fn deliver_and_swap(&mut self, hooks: Vec<Hook>, swap: Option<Swap>) {
+        if let Some(swap) = &swap {
+            self.recover(swap.tenant).await;
+        }
+
         // No response may give a waiting send its turn before the routes have changed.
         let (first, others) = (Hold::new(), Hold::new());
         let held = |hold: &Hold| Fault::wait_before_storing(hold.gate());
@@ -335,7 +359,9 @@ impl<'a> Sending<'a> {
 
         let mut entries = [earlier, later].concat();
         for entry in &mut entries {
-            entry.retried_at = Some(self.sink_of(entry.hook.tenant_id().unwrap()));
+            let last = self.sink_of(entry.hook.tenant_id().unwrap());
+            entry.retried_at = Some(last);
+            self.disturbed.extend([entry.sink.spec, last.spec]);
         }
         self.ledger.push(entries);
     }

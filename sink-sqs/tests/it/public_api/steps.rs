@@ -132,7 +132,7 @@ pub(super) enum Settle {
     Forget,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Spec {
     pub(super) builder: Builder,
     pub(super) queue: &'static str,
