@@ -281,7 +281,7 @@ impl Breaker {
         self.failures.clear();
     }
 
-    fn opened_at(&self) -> Option<Instant> {
+    pub(super) fn opened_at(&self) -> Option<Instant> {
         self.open.map(|open| open.since)
     }
 

@@ -137,7 +137,9 @@ impl<T> Destination<T> {
         };
         lane.health = lane.health.after(event, now);
 
-        if is_timeout || (is_late && took > SLOW_TO_CLAIM) {
+        // A crash fails the requests in flight, however long they would have taken to succeed.
+        let is_cut_off = lane.breaker.opened_at() > Some(evidence.departed);
+        if is_timeout || (is_late && took > SLOW_TO_CLAIM && !is_cut_off) {
             lane.hung(permit.end, evidence.departed);
         }
         if lane.health.is_hanging() && lane.queued() > 1 {
