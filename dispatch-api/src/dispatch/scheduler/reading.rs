@@ -7,19 +7,18 @@
 //! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
 //! hang, or plus the delays that their throttles request.
 //!
-//! A new hook may fail too, and its retry is at neither end. After a failure at the newest end, the
-//! next turn of that end therefore also admits the retry of the due hook that was accepted last. A
-//! failure in such a turn makes the next one an ordinary turn again, so that retries cannot crowd out
-//! the untried hooks. No retry is admitted if the retry policy limits the number of attempts, because
-//! an outage would then use up those of the newest hooks.
+//! A new hook may fail too, and its retry is at neither end. Every second turn of the newest end
+//! therefore admits a retry, which [`choose_retry`] selects. The other turns keep retries from
+//! crowding out the untried hooks. No retry is admitted if the retry policy limits the number of
+//! attempts, because an outage would then use up those of the newest hooks.
 //!
 //! Three kinds of delivery must still wait until the failing hooks before them have been tried: one
-//! at a sink that keeps order, one with newer failing hooks behind it, and a retry that does not
-//! qualify. The failing hooks are tried at about 32 per minute or more. If they hang, each takes a
-//! timeout, and they also wait for the delays between rounds of probes and for the turns of other
-//! hanging lanes.
+//! at a sink that keeps order, one in the middle of the run, and a retry whose score is so high that
+//! it leaves [`NEWEST_RETRY_WINDOW`] before its turn. The failing hooks are tried at about 32 per
+//! minute or more, including these retries. If they hang, each takes a timeout, and they also wait
+//! for the delays between rounds of probes and for the turns of other hanging lanes.
 
-use std::ops::RangeInclusive;
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -28,11 +27,33 @@ use super::breaker::{Evidence, THRESHOLD};
 
 /// The oldest hooks are tried again after this long, even if the newest keep succeeding.
 const MAX_NEWEST_TIME: Duration = Duration::from_secs(5);
-/// An outbox looks for the newest retry among this many unclaimed deliveries of a lane, those that
-/// became due last. The candidate is the one that was accepted last.
+/// The turn of a retry compares this many unclaimed deliveries of a lane, those that became due last.
 pub const NEWEST_RETRY_WINDOW: usize = 256;
-/// The candidate qualifies if it has had this many attempts. Otherwise no retry does.
-pub const NEWEST_RETRY_ATTEMPTS: RangeInclusive<u32> = 1..=4;
+
+/// A delivery that the turn of a retry considers.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<P> {
+    /// Its position in the outbox.
+    pub place: P,
+    /// Its number in the order of acceptance.
+    pub number: u64,
+    /// The number of its attempts so far.
+    pub attempts: u32,
+}
+
+/// Returns the position of the retry to claim, or `None` if an untried hook has precedence.
+///
+/// Poison hooks come in runs, so a hook is more likely to succeed if it is newer and has failed less
+/// often. Its *score* is its rank from the newest candidate, times the square of its next attempt's
+/// number, and the lowest score wins. With the square, fewer than `s` retries score below `s`, so a
+/// hook waits for a number of turns that is proportional to its own score.
+#[must_use]
+pub fn choose_retry<P>(mut candidates: Vec<Candidate<P>>) -> Option<P> {
+    candidates.sort_unstable_by_key(|it| Reverse(it.number));
+    let ranked = (1_u128..).zip(candidates);
+    let (_, best) = ranked.min_by_key(|(rank, it)| rank * (u128::from(it.attempts) + 1).pow(2))?;
+    (best.attempts > 0).then_some(best.place)
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::dispatch) enum End {
@@ -40,7 +61,7 @@ pub(in crate::dispatch) enum End {
     Oldest,
     /// The newest hooks that have not been tried.
     Newest,
-    /// The newest hook if it is a retry that qualifies, and otherwise the same as `Newest`.
+    /// The retry that [`choose_retry`] returns, and otherwise the same as `Newest`.
     NewestRetry,
 }
 
@@ -75,17 +96,13 @@ impl Reading {
         }
     }
 
+    /// Records a failure or a throttle.
     pub(super) fn failed(&mut self, end: End, evidence: &Evidence) {
-        if end != End::Oldest {
-            self.is_turn_of_retry = end == End::Newest && !evidence.has_attempt_limit;
+        if end == End::Oldest {
+            return self.set_failures(self.failures + 1);
         }
-        self.leave(end);
-    }
-
-    /// Records a throttle. It starts no turn of a retry, because a second throttle of the same hook
-    /// would not be recognized as a rate limit.
-    pub(super) fn throttled(&mut self, end: End) {
-        self.leave(end);
+        self.is_turn_of_retry = end == End::Newest && !evidence.has_attempt_limit;
+        self.next = End::Oldest;
     }
 
     /// Records a request that failed after a long time. One such failure at the oldest end is
@@ -93,14 +110,6 @@ impl Reading {
     pub(super) fn hung(&mut self, end: End) {
         if end == End::Oldest {
             self.set_failures(self.failures.max(THRESHOLD));
-        }
-    }
-
-    /// Counts an unsuccessful request toward leaving its end.
-    fn leave(&mut self, end: End) {
-        match end {
-            End::Oldest => self.set_failures(self.failures + 1),
-            End::Newest | End::NewestRetry => self.next = End::Oldest,
         }
     }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use dispatch_api::dispatch::DispatchSettings;
 use dispatch_api::routes::DeliveryOptions;
+use dispatch_api::{Outcome, Receipt, SinkError};
 use tokio::time::sleep;
 
 use crate::support::{
-    Running, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table,
+    Call, Running, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table,
 };
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -49,6 +50,88 @@ async fn the_retry_of_a_new_hook_passes_the_run() {
         sleep((30 * SECOND + 6 * poison_takes) * (failures + 1)).await;
         assert_eq!(running.outbox.len() as u64, RUN, "{case:?}");
     }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Error,
+    Hang,
+    Throttle,
+}
+
+impl Failure {
+    fn response(self) -> (Duration, Result<Receipt, SinkError>) {
+        let throttle = SinkError::retry_after(SECOND, Outcome::NotStored, "Throttled", "");
+        match self {
+            Self::Error => (MILLI, busy()),
+            Self::Hang => (TIMEOUT, busy()),
+            Self::Throttle => (MILLI, Err(throttle)),
+        }
+    }
+}
+
+/// A good hook that arrives after the run.
+#[derive(Clone, Copy, Debug)]
+struct Latecomer {
+    poison: Failure,
+    /// The number of poison hooks that arrive after it.
+    newer: u64,
+    failure: Failure,
+    failures: u32,
+}
+
+impl Latecomer {
+    /// Returns the number of requests from its arrival to its delivery, or `None` past `limit`.
+    async fn requests_until_delivered(self, limit: usize) -> Option<usize> {
+        let sink = Scripted::new(move |call| match call.number {
+            RUN if call.attempt <= self.failures => self.failure.response(),
+            RUN => (MILLI, stored()),
+            _ => self.poison.response(),
+        });
+        let mut options = DeliveryOptions::default();
+        options.adaptive_concurrency = true;
+        let sinks = table([named("main", &sink).with_options(options)]);
+        let running = start(outbox(0..RUN, "acme", "main"), settings(), sinks);
+        sleep(600 * SECOND).await;
+
+        let before = sink.calls().len();
+        for number in RUN..=RUN + self.newer {
+            running.outbox.push(&hook(number, "acme"), ["main"]);
+        }
+        while running.outbox.len() as u64 > RUN + self.newer && sink.calls().len() <= before + limit
+        {
+            sleep(10 * SECOND).await;
+        }
+        running.run.abort();
+
+        let is_last = |call: &Call| call.number == RUN && call.attempt > self.failures;
+        sink.calls()[before..].iter().take(limit).position(is_last)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_of_a_hook_depends_on_the_newer_hooks_and_not_on_the_run() {
+    let mut missed = Vec::new();
+    for poison in [Failure::Error, Failure::Hang, Failure::Throttle] {
+        for failure in [Failure::Error, Failure::Hang, Failure::Throttle] {
+            for (newer, failures) in [(20, 0), (1, 1), (5, 1), (20, 1), (5, 2), (1, 4), (0, 8)] {
+                let hook = Latecomer {
+                    poison,
+                    newer,
+                    failure,
+                    failures,
+                };
+                // One request in four admits a retry, and fewer retries than its score precede it.
+                let score = (newer as usize + 1) * (failures as usize + 1).pow(2);
+                let limit = 4 * score;
+
+                let requests = hook.requests_until_delivered(limit).await;
+                println!("{hook:?}: {requests:?} requests");
+                missed.extend(requests.is_none().then_some(hook));
+            }
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ mod clock;
 mod contract;
 mod lanes;
 pub(crate) mod monitor;
-mod newest;
+pub(crate) mod newest;
 mod observer;
 mod overview;
 #[cfg(feature = "postgres")]

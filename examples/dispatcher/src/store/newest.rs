@@ -6,6 +6,8 @@
 
 use std::collections::HashMap;
 
+use dispatch_api::__private::Candidate;
+
 use crate::model::{Lane, Place, SinkId};
 
 /// How many retries one claim reads.
@@ -14,6 +16,15 @@ pub(super) const MAX_RETRIES_READ: usize = if cfg!(test) { 100 } else { 10_000 }
 const RECENT_MS: i64 = 2_000;
 /// The search then starts again, because another node can add to the rows that it skips.
 const SKIP_MS: i64 = 60_000;
+
+/// Describes a delivery for the turn of a retry.
+pub(crate) fn candidate(place: Place, attempts: u32) -> Candidate<Place> {
+    Candidate {
+        place,
+        number: place.hook.cast_unsigned(),
+        attempts,
+    }
+}
 
 /// A part of a lane that held only retries.
 #[derive(Clone, Copy, Debug)]

@@ -124,7 +124,7 @@ impl Connection {
             self.state().skip_to_newest(&mut plan, &searches, rows);
         }
         if searches.iter().any(|search| search.wants_retry) {
-            plan.skip_to_retries(self.query(|db| db.newest_retry(&searches)).await?);
+            plan.skip_to_retries(self.query(|db| db.recent(&searches)).await?);
         }
         while !plan.reads.is_empty() {
             let basis = self.state().begin_read(&mut plan);

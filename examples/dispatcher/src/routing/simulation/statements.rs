@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use dispatch_api::__private::{KeyEffect, NEWEST_RETRY_ATTEMPTS};
+use dispatch_api::__private::KeyEffect;
 use dispatch_api::dispatch::{End, Ended};
 
 use super::database::{Database, Queued, Row, RowId};
@@ -15,9 +15,10 @@ use super::model::{Hook, Time};
 use crate::model::{BLOCKED, Cursor, Key, Lane, Place, SinkId, Transition};
 use crate::routing::Precedence;
 use crate::store::claim::{
-    Basis, ClaimRow, KeyEntry, LaneChange, LaneRead, NewestRow, Next, Ordering, Response, Search,
-    SpanRow, Start,
+    Basis, ClaimRow, KeyEntry, LaneChange, LaneRead, NewestRow, Next, Ordering, Recent, Response,
+    Search, SpanRow, Start,
 };
+use crate::store::newest::candidate;
 
 /// How many followers leave the queue with a head.
 const PORTION: usize = 3;
@@ -229,21 +230,21 @@ impl Database {
         rows
     }
 
-    /// No lane has more deliveries than the statement compares.
-    pub(super) fn newest_retry(&mut self, searches: &[Search]) -> Vec<Cursor> {
+    /// No lane has more deliveries than the statement returns.
+    pub(super) fn recent(&mut self, searches: &[Search]) -> Vec<Recent> {
         self.run_triggers();
         let searches = searches.iter().filter(|search| search.wants_retry);
-        let retries = searches.filter_map(|search| {
+        let recent = searches.map(|search| {
             let lane = search.first_skipped.lane.clone();
             let places = self.unclaimed(&lane, &[]).into_iter();
             let due = places.filter(|place| place.due <= self.now());
-            let Place { due, hook } = due.max_by_key(|place| place.hook)?;
-            let attempts = self.pending[&(hook, lane.sink.clone())].tries.attempts;
-            NEWEST_RETRY_ATTEMPTS
-                .contains(&attempts)
-                .then_some(Cursor { lane, due, hook })
+            let candidates = Vec::from_iter(due.map(|place| {
+                let row = &self.pending[&(place.hook, lane.sink.clone())];
+                candidate(place, row.tries.attempts)
+            }));
+            Recent { lane, candidates }
         });
-        retries.collect()
+        recent.collect()
     }
 
     /// Returns whether the lease owns the lane afterward.

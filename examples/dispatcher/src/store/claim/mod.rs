@@ -92,7 +92,7 @@ pub(crate) use self::plan::{Plan, SETTLEMENT_INTERVAL};
 pub(crate) use self::poll::LaneChange;
 use self::poll::PollState;
 use self::preclaims::Preclaims;
-pub(crate) use self::read::{ClaimRow, NewestRow, Response, Search};
+pub(crate) use self::read::{ClaimRow, NewestRow, Recent, Response, Search};
 use self::rotation::Rotation;
 use self::rounds::Rounds;
 use self::spans::LaneSpans;

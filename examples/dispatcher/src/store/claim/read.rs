@@ -2,13 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
+use dispatch_api::__private::{Candidate, choose_retry};
 use serde::Serialize;
 
 use super::NodeState;
 use super::claims::Ordering;
 use super::plan::{LaneRead, Plan};
 use super::spans::{Basis, Next};
-use crate::model::{Cursor, Delivery, Lane, Outcome, Result, Transition};
+use crate::model::{Cursor, Delivery, Lane, Outcome, Place, Result, Transition};
 use crate::routing::Gate;
 
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
@@ -22,7 +23,7 @@ pub(crate) struct Search {
     pub(crate) first_skipped: Cursor,
     last_skipped_due: i64,
     pub(crate) max_rows: usize,
-    /// Whether the lane's newest retry takes precedence, if it qualifies.
+    /// Whether it is the turn of a retry.
     pub(crate) wants_retry: bool,
     #[serde(skip)]
     began_at: i64,
@@ -32,6 +33,12 @@ pub(crate) struct Search {
 pub(crate) struct NewestRow {
     pub(crate) cursor: Cursor,
     pub(crate) is_retry: bool,
+}
+
+/// The deliveries of a lane that became due last.
+pub(crate) struct Recent {
+    pub(crate) lane: Lane,
+    pub(crate) candidates: Vec<Candidate<Place>>,
 }
 
 /// The result of one round.
@@ -60,13 +67,14 @@ pub(crate) enum ClaimRow {
 }
 
 impl Plan {
-    /// Lets the read of each of these lanes take only the retry at the cursor.
-    pub(crate) fn skip_to_retries(&mut self, retries: Vec<Cursor>) {
-        let retries = retries.into_iter().map(|retry| (retry.lane.clone(), retry));
-        let mut retries = HashMap::<_, _>::from_iter(retries);
+    /// Lets the read of each of these lanes take only its retry, if one takes precedence.
+    pub(crate) fn skip_to_retries(&mut self, recent: Vec<Recent>) {
+        let recent = recent.into_iter().map(|it| (it.lane, it.candidates));
+        let mut recent = HashMap::<_, _>::from_iter(recent);
         for read in &mut self.reads {
-            if let Some(retry) = retries.remove(&read.start.cursor.lane) {
-                read.start.cursor = retry;
+            let cursor = &mut read.start.cursor;
+            if let Some(retry) = recent.remove(&cursor.lane).and_then(choose_retry) {
+                (cursor.due, cursor.hook) = (retry.due, retry.hook);
                 read.max_rows = 1;
             }
         }

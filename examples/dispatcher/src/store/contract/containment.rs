@@ -92,6 +92,7 @@ async fn good_hooks_are_found_behind_any_number_of_retries(store: Fixture) {
 async fn the_retry_of_a_new_hook_passes_a_run_of_poison_hooks(store: Fixture) {
     add_hooks(&store, "poison", 1_000).await;
     add_hooks(&store, "flaky", 1).await;
+    add_hooks(&store, "poison", 2).await;
     add_hooks(&store, "good", 20).await;
     expect_good_hooks(&store, 21).await;
 }

@@ -1,7 +1,7 @@
 //! Runs the statements of a claim, as [`crate::store::claim`] plans them.
 
+use dispatch_api::__private::NEWEST_RETRY_WINDOW;
 use dispatch_api::__private::prelude::*;
-use dispatch_api::__private::{NEWEST_RETRY_ATTEMPTS, NEWEST_RETRY_WINDOW};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, OutboxError, Tries};
 use dispatch_api::message::EnvelopeId;
@@ -10,9 +10,9 @@ use tokio_postgres::Row;
 use super::query::{Commit, Query, json};
 use super::rows::{FromRow as _, decode_next};
 use super::{Postgres, queries};
-use crate::model::{Cursor, Delivery, Key, Lane, Origin, Result, Target, corrupt, request};
+use crate::model::{Delivery, Key, Lane, Origin, Result, Target, corrupt, request};
 use crate::routing::{Gate, Router};
-use crate::store::claim::{Basis, ClaimRow, NewestRow, Plan, Response, Search};
+use crate::store::claim::{Basis, ClaimRow, NewestRow, Plan, Recent, Response, Search};
 use crate::store::newest::MAX_RETRIES_READ;
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
@@ -60,7 +60,7 @@ impl Postgres {
             self.state().skip_to_newest(&mut plan, &searches, rows);
         }
         if searches.iter().any(|search| search.wants_retry) {
-            plan.skip_to_retries(self.newest_retries(&searches).await?);
+            plan.skip_to_retries(self.recent(&searches).await?);
         }
 
         while !plan.reads.is_empty() {
@@ -78,13 +78,9 @@ impl Postgres {
         self.apply(&unused).await
     }
 
-    async fn newest_retries(&self, searches: &[Search]) -> Result<Vec<Cursor>> {
+    async fn recent(&self, searches: &[Search]) -> Result<Vec<Recent>> {
         let (lanes, window) = (json(&searches), NEWEST_RETRY_WINDOW as i64);
-        let attempts = Vec::from_iter(NEWEST_RETRY_ATTEMPTS.map(u32::cast_signed));
-        let rows = self
-            .query(&queries::NEWEST_RETRY, &[&lanes, &window, &attempts])
-            .await?;
-        Cursor::from_rows(&rows)
+        Recent::from_rows(&self.query(&queries::RECENT, &[&lanes, &window]).await?)
     }
 
     async fn read_lanes(&self, node: i64, plan: &Plan, basis: &Basis) -> Result<Response> {

@@ -1,10 +1,13 @@
 //! Decodes the rows that tell the claim planner where deliveries are pending.
 
+use std::iter::zip;
+
 use tokio_postgres::Row;
 
 use super::Postgres;
 use crate::model::{Cursor, Lane, Place, Result, StoreError};
-use crate::store::claim::{LaneChange, NewestRow, Next};
+use crate::store::claim::{LaneChange, NewestRow, Next, Recent};
+use crate::store::newest::candidate;
 
 /// A value that has its own columns in a row.
 pub(super) trait FromRow: Sized {
@@ -50,6 +53,22 @@ impl FromRow for NewestRow {
         Ok(Self {
             cursor: Cursor::from_row(row)?,
             is_retry: row.try_get::<_, i32>("attempts")? > 0,
+        })
+    }
+}
+
+impl FromRow for Recent {
+    fn from_row(row: &Row) -> Result<Self> {
+        let dues: Vec<i64> = row.try_get("dues")?;
+        let hooks: Vec<i64> = row.try_get("hooks")?;
+        let attempts: Vec<i32> = row.try_get("attempts")?;
+
+        let places = zip(dues, hooks).map(|(due, hook)| Place { due, hook });
+        let candidates = zip(places, attempts)
+            .map(|(place, attempts)| candidate(place, attempts.cast_unsigned()));
+        Ok(Self {
+            lane: Lane::from_row(row)?,
+            candidates: candidates.collect(),
         })
     }
 }

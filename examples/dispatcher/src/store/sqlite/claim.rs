@@ -12,7 +12,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use dispatch_api::__private::{NEWEST_RETRY_ATTEMPTS, NEWEST_RETRY_WINDOW};
+use dispatch_api::__private::{NEWEST_RETRY_WINDOW, choose_retry};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
@@ -26,7 +26,7 @@ use crate::model::{BLOCKED, Delivery, Lane, Origin, Place, SinkId, Target, corru
 use crate::routing::Gate;
 use crate::store::Key;
 use crate::store::lanes::{Claimed, LONGEST_TURN};
-use crate::store::newest::MAX_RETRIES_READ;
+use crate::store::newest::{MAX_RETRIES_READ, candidate};
 
 /// Limits the work of a claim, because ingest waits meanwhile. `claim_lanes` stops after the pass
 /// that reaches this many deliveries, and `assign_keys` divides this many among its lanes.
@@ -275,7 +275,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The lane's due delivery that was accepted last, if it is a retry that qualifies.
+    /// The lane's retry that takes precedence over its untried deliveries, if any.
     fn newest_retry(&self, lane: &Lane, now: i64) -> rusqlite::Result<Option<Place>> {
         let Lane { sink, tenant } = lane;
         let mut statement = self.db.prepare_cached(&NEWEST)?;
@@ -287,13 +287,10 @@ impl Writer {
         {
             let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
             if !self.lanes.claimed.contains_key(&(hook, sink.clone())) {
-                recent.push((Place { due, hook }, attempts));
+                recent.push(candidate(Place { due, hook }, attempts));
             }
         }
-
-        let newest = recent.into_iter().max_by_key(|(place, _)| place.hook);
-        let retry = newest.filter(|(_, attempts)| NEWEST_RETRY_ATTEMPTS.contains(attempts));
-        Ok(retry.map(|(place, _)| place))
+        Ok(choose_retry(recent))
     }
 
     /// The lane's last run of unclaimed deliveries that were never tried, newest first.

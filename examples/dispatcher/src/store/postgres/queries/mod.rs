@@ -36,10 +36,10 @@ statements! {
     MEASURE_HOOKS: include_str!("measure_hooks.sql");
     MOVE: include_str!("move.sql");
     NEWEST: include_str!("newest.sql");
-    NEWEST_RETRY: include_str!("newest_retry.sql");
     OLDEST: include_str!("oldest.sql");
     OWN: include_str!("own.sql");
     PARK_KEYS: include_str!("park_keys.sql");
+    RECENT: include_str!("recent.sql");
     RECONCILE: include_str!("reconcile.sql");
     RELEASE_KEYS: include_str!("release_keys.sql");
     RELEASE_UNORDERED: include_str!("release_unordered.sql");
