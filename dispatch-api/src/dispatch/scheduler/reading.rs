@@ -7,10 +7,10 @@
 //! The newest hooks are then sent within about 30 seconds, plus three timeouts if the failing hooks
 //! hang, or plus the delays that their throttles request.
 //!
-//! A new hook may fail too, and its retry is at neither end. Every second turn of the newest end
-//! therefore admits a retry, which [`choose_retry`] selects. The other turns keep retries from
-//! crowding out the untried hooks. No retry is admitted if the retry policy limits the number of
-//! attempts, because an outage would then use up those of the newest hooks.
+//! A new hook may fail too, and its retry is at neither end. While the newest end fails, every second
+//! turn there admits a retry, which [`choose_retry`] selects. The other turns keep retries from
+//! crowding out the untried hooks. No retry is admitted if the retry policy of a failed hook limits
+//! the number of attempts, because an outage would then use up those of the newest hooks.
 //!
 //! Three kinds of delivery must still wait until the failing hooks before them have been tried: one
 //! at a sink that keeps order, one in the middle of the run, and a retry whose score is so high that
@@ -45,8 +45,8 @@ pub struct Candidate<P> {
 ///
 /// Poison hooks come in runs, so a hook is more likely to succeed if it is newer and has failed less
 /// often. Its *score* is its rank from the newest candidate, times the square of its next attempt's
-/// number, and the lowest score wins. With the square, fewer than `s` retries score below `s`, so a
-/// hook waits for a number of turns that is proportional to its own score.
+/// number, and the lowest score wins. With the square, fewer than `s` retries score below `s`. While
+/// its rank stays the same, a hook therefore waits for fewer turns than its score.
 #[must_use]
 pub fn choose_retry<P>(mut candidates: Vec<Candidate<P>>) -> Option<P> {
     candidates.sort_unstable_by_key(|it| Reverse(it.number));
@@ -78,6 +78,8 @@ pub(super) struct Reading {
     newest_since: Option<Instant>,
     /// Whether the next turn of the newest end admits a retry.
     is_turn_of_retry: bool,
+    /// Whether a hook with a limited number of attempts has failed. Each source has its own limit.
+    has_attempt_limit: bool,
 }
 
 impl Reading {
@@ -98,10 +100,11 @@ impl Reading {
 
     /// Records a failure or a throttle.
     pub(super) fn failed(&mut self, end: End, evidence: &Evidence) {
+        self.has_attempt_limit |= evidence.has_attempt_limit;
         if end == End::Oldest {
             return self.set_failures(self.failures + 1);
         }
-        self.is_turn_of_retry = end == End::Newest && !evidence.has_attempt_limit;
+        self.is_turn_of_retry = end == End::Newest;
         self.next = End::Oldest;
     }
 
@@ -116,7 +119,7 @@ impl Reading {
     fn set_failures(&mut self, failures: usize) {
         self.failures = failures;
         if failures >= THRESHOLD {
-            self.next = match self.is_turn_of_retry {
+            self.next = match self.is_turn_of_retry && !self.has_attempt_limit {
                 true => End::NewestRetry,
                 false => End::Newest,
             };

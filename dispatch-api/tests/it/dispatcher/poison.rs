@@ -4,9 +4,10 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::dispatch::DispatchSettings;
+use dispatch_api::dispatch::{DispatchSettings, MemoryOutbox};
+use dispatch_api::message::HeaderForwarding;
 use dispatch_api::routes::DeliveryOptions;
-use dispatch_api::{Outcome, Receipt, SinkError};
+use dispatch_api::{Envelope, Outcome, Receipt, SinkError};
 use tokio::time::sleep;
 
 use crate::support::{
@@ -110,7 +111,7 @@ impl Latecomer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_wait_of_a_hook_depends_on_the_newer_hooks_and_not_on_the_run() {
+async fn a_few_newer_poison_hooks_do_not_leave_a_hook_behind_the_run() {
     let mut missed = Vec::new();
     for poison in [Failure::Error, Failure::Hang, Failure::Throttle] {
         for failure in [Failure::Error, Failure::Hang, Failure::Throttle] {
@@ -161,4 +162,36 @@ async fn an_outage_does_not_use_up_the_limited_attempts_of_the_newest_hooks() {
     let _running = start_on_a_run(&sink, settings);
     sleep(600 * SECOND).await;
     assert!(sink.calls().iter().all(|call| call.attempt == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_use_up_the_limited_attempts_of_one_source_among_several() {
+    let is_limited = |number: u64| number.is_multiple_of(2);
+    let backlog = MemoryOutbox::new();
+    for number in 0..RUN {
+        let source = if is_limited(number) {
+            "stripe"
+        } else {
+            "github"
+        };
+        let hook = Envelope::new(
+            hook(number, "acme").id(),
+            source,
+            number.cast_signed(),
+            "{}",
+        );
+        backlog.push(&hook.with_tenant("acme"), ["main"]);
+    }
+
+    let sink = Scripted::new(|_| (MILLI, busy()));
+    let mut limited = settings().retry;
+    limited.max_attempts = NonZeroU32::new(3);
+    let routes = table([named("main", &sink)])
+        .with_source("stripe", [named("main", &sink)], HeaderForwarding::Default)
+        .with_retry("stripe", limited);
+    let _running = start(backlog, settings(), routes);
+
+    sleep(600 * SECOND).await;
+    let is_limited_retry = |call: &Call| is_limited(call.number) && call.attempt > 1;
+    assert!(!sink.calls().iter().any(is_limited_retry));
 }

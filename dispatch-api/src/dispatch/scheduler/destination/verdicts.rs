@@ -138,7 +138,8 @@ impl<T> Destination<T> {
         lane.health = lane.health.after(event, now);
 
         // A crash fails the requests in flight, however long they would have taken to succeed.
-        let is_cut_off = lane.breaker.opened_at() > Some(evidence.departed);
+        let is_cut_off =
+            lane.breaker.opened_at() > Some(evidence.departed) && !lane.breaker.may_be_throttled();
         if is_timeout || (is_late && took > SLOW_TO_CLAIM && !is_cut_off) {
             lane.hung(permit.end, evidence.departed);
         }
