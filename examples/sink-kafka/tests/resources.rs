@@ -1,4 +1,16 @@
 //! Tests which sinks share a producer, and that it ends with the last of them.
+//!
+//! These tests have their own program, because they count the threads of the process. A producer of
+//! another test can outlive its sinks by their timeout, while a lookup waits for a broker that is gone.
+
+#![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
+
+#[expect(dead_code, reason = "the program `sharing` uses the other helpers")]
+#[path = "sharing/host.rs"]
+mod host;
+#[path = "../../../sink-testkit/tests/shared/wait.rs"]
+mod wait;
 
 use std::fs;
 
