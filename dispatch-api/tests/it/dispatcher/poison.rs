@@ -156,42 +156,38 @@ async fn the_retries_of_new_poison_hooks_do_not_crowd_out_good_hooks() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_does_not_use_up_the_limited_attempts_of_the_newest_hooks() {
-    let sink = Scripted::new(|_| (MILLI, busy()));
-    let mut settings = settings();
-    settings.retry.max_attempts = NonZeroU32::new(3);
-    let _running = start_on_a_run(&sink, settings);
-    sleep(600 * SECOND).await;
-    assert!(sink.calls().iter().all(|call| call.attempt == 1));
-}
+    let mut limited = settings();
+    limited.retry.max_attempts = NonZeroU32::new(3);
 
-#[tokio::test(start_paused = true)]
-async fn an_outage_does_not_use_up_the_limited_attempts_of_one_source_among_several() {
-    let is_limited = |number: u64| number.is_multiple_of(2);
-    let backlog = MemoryOutbox::new();
-    for number in 0..RUN {
-        let source = if is_limited(number) {
-            "stripe"
-        } else {
-            "github"
-        };
-        let hook = Envelope::new(
-            hook(number, "acme").id(),
-            source,
-            number.cast_signed(),
-            "{}",
-        );
-        backlog.push(&hook.with_tenant("acme"), ["main"]);
+    // The limit applies to every source, or only to the source of every second hook.
+    let cases = [
+        (limited.clone(), 1, NonZeroUsize::new(4)),
+        (settings(), 2, None),
+    ];
+    for (settings, limited_every, concurrency) in cases {
+        let is_limited = |number: u64| number.is_multiple_of(limited_every);
+        let backlog = MemoryOutbox::new();
+        for number in 0..RUN {
+            let source = ["stripe", "github"][number as usize % 2];
+            let id = hook(number, "acme").id();
+            let hook = Envelope::new(id, source, number.cast_signed(), "{}");
+            backlog.push(&hook.with_tenant("acme"), ["main"]);
+        }
+
+        let sink = Scripted::new(|_| (MILLI, busy()));
+        let mut options = DeliveryOptions::default();
+        options.concurrency = concurrency;
+        let main = || named("main", &sink).with_options(options.clone());
+        let routes = table([main()])
+            .with_source("stripe", [main()], HeaderForwarding::Default)
+            .with_retry("stripe", limited.retry);
+        let running = start(backlog, settings, routes);
+        sleep(600 * SECOND).await;
+        running.run.abort();
+
+        let mut calls = sink.calls().clone();
+        calls.retain(|call| is_limited(call.number));
+        assert!(calls.iter().any(|call| call.number >= RUN - 2));
+        assert!(calls.iter().all(|call| call.attempt == 1));
     }
-
-    let sink = Scripted::new(|_| (MILLI, busy()));
-    let mut limited = settings().retry;
-    limited.max_attempts = NonZeroU32::new(3);
-    let routes = table([named("main", &sink)])
-        .with_source("stripe", [named("main", &sink)], HeaderForwarding::Default)
-        .with_retry("stripe", limited);
-    let _running = start(backlog, settings(), routes);
-
-    sleep(600 * SECOND).await;
-    let is_limited_retry = |call: &Call| is_limited(call.number) && call.attempt > 1;
-    assert!(!sink.calls().iter().any(is_limited_retry));
 }
