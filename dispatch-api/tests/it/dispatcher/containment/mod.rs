@@ -15,12 +15,13 @@
 //! ```
 
 mod checker;
+mod outage;
 mod scenario;
 mod world;
 
 use std::time::Duration;
 
-use self::scenario::{Backlogs, Layout, Scenario};
+use self::scenario::{Backlogs, Behavior, Layout, Scenario};
 use crate::support::{SECOND, block_on_paused, in_parallel, seeds};
 use crate::test_size::{first_or_all, sized};
 
@@ -77,6 +78,28 @@ fn the_backlogs_of_hanging_tenants_leave_capacity_for_a_healthy_one() {
         for layout in [Layout::Template, Layout::Own, Layout::Mixed] {
             for interval in [Duration::ZERO, SECOND] {
                 scenarios.push(Scenario::of_backlogs(backlogs, layout, interval));
+            }
+        }
+    }
+    check(&scenarios, 100);
+}
+
+#[test]
+fn an_outage_costs_little_with_and_without_order() {
+    let mut scenarios = Vec::new();
+    for behavior in [Behavior::Failing, Behavior::Hanging] {
+        for layout in [Layout::Shared, Layout::Template] {
+            for tenants in first_or_all(1, [2, 1, 6, 12]) {
+                for concurrency in [Some(1), None] {
+                    let scenario = Scenario {
+                        concurrency,
+                        ..Scenario::of_outage(tenants, layout, behavior)
+                    };
+                    scenarios.extend([false, true].map(|is_ordered| Scenario {
+                        is_ordered,
+                        ..scenario.clone()
+                    }));
+                }
             }
         }
     }

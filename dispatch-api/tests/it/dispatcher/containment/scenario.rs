@@ -145,17 +145,17 @@ impl Scenario {
         scenario
     }
 
-    /// Returns a scenario in which the backlogs arrive `interval` apart. Tenant 0 is healthy.
-    pub(super) fn of_backlogs(backlogs: Backlogs, layout: Layout, interval: Duration) -> Self {
-        let mut scenario = Self {
+    /// Returns a scenario with one node, one healthy tenant and no hooks.
+    fn idle(layout: Layout) -> Self {
+        Self {
             seed: 0,
             layout,
             is_ordered: false,
-            is_batching: backlogs.is_batching,
+            is_batching: false,
             concurrency: Some(8),
             latency: Duration::from_millis(2),
-            timeout: 120 * SECOND,
-            body_bytes: backlogs.body_bytes,
+            timeout: 2 * SECOND,
+            body_bytes: 100,
             tenants: vec![Behavior::Healthy],
             nodes: vec![Behavior::Healthy],
             poisoned: None,
@@ -165,6 +165,27 @@ impl Scenario {
             outage: None,
             restart_at: None,
             hooks: Vec::new(),
+        }
+    }
+
+    /// Returns a scenario in which each tenant has a backlog when an outage begins.
+    pub(super) fn of_outage(tenants: usize, layout: Layout, behavior: Behavior) -> Self {
+        let mut scenario = Self {
+            tenants: vec![Behavior::Healthy; tenants],
+            outage: Some((ONSET..ONSET + 200 * SECOND, behavior)),
+            ..Self::idle(layout)
+        };
+        (0..tenants).for_each(|tenant| scenario.add(ONSET, tenant, 50));
+        scenario
+    }
+
+    /// Returns a scenario in which the backlogs arrive `interval` apart. Tenant 0 is healthy.
+    pub(super) fn of_backlogs(backlogs: Backlogs, layout: Layout, interval: Duration) -> Self {
+        let mut scenario = Self {
+            is_batching: backlogs.is_batching,
+            timeout: 120 * SECOND,
+            body_bytes: backlogs.body_bytes,
+            ..Self::idle(layout)
         };
 
         let mut at = ONSET;
