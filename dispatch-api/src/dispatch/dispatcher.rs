@@ -50,8 +50,9 @@ use crate::support::stop::Stop;
 /// # When failures delay healthy hooks
 ///
 /// - **A destination keeps failing some hooks.** The tenant's new hooks are still sent within about
-///   30 seconds, or later if the failing requests hang. Older hooks and retries wait behind the
-///   failing hooks. If the sink keeps order, the new hooks of their keys wait too.
+///   30 seconds, or later if the failing requests hang. Older hooks wait behind the failing hooks,
+///   and so do the retries of a hook that has failed often or has many newer failing hooks after it.
+///   If the sink keeps order, the new hooks of their keys wait too.
 /// - **The deliveries of many tenants hang at a shared sink.** Other hooks wait for the first
 ///   requests to time out. With 100 such tenants and a `concurrency` of 8, that can take about 15
 ///   timeouts.
