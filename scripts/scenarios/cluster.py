@@ -101,7 +101,8 @@ async def cluster(
 
 
 async def scaling(args: Namespace, table: Table) -> None:
-    async with cluster(args, LATENCY) as nodes:
+    # With an adaptive limit, the first node would drain the backlog alone.
+    async with cluster(args, LATENCY, concurrency=8) as nodes:
         await nodes.fill(100 * (3 * args.seconds + 60))
         alone = await nodes.rate()
         for _ in range(NODES - 1):
