@@ -26,7 +26,7 @@ const DOWN_AFTER: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// A lane that order holds back may cost this many requests, and one more every five seconds. That
 /// suffices for one ordering key, which is all that a simulated tenant has.
-const FIRST_RETRIES: usize = 40;
+const HELD_LANE_REQUESTS: usize = 40;
 
 pub(super) fn check(scenario: &Scenario, trace: &Trace) -> CheckResult {
     let outage = scenario.outage.clone();
@@ -82,7 +82,7 @@ fn is_paused(lane: &LaneReport) -> bool {
 
 impl Outage<'_> {
     /// Whether so many tenants share the sink that its own breaker must open.
-    fn has_one_breaker(&self) -> bool {
+    fn must_open_sink_breaker(&self) -> bool {
         let Scenario {
             layout, tenants, ..
         } = self.scenario;
@@ -109,7 +109,7 @@ impl Outage<'_> {
 
     fn opens_a_breaker_or_retries(&self) -> CheckResult {
         let mut sinks = self.reports.iter().flat_map(|report| report.sinks.iter());
-        let is_open = sinks.any(|sink| match self.has_one_breaker() {
+        let is_open = sinks.any(|sink| match self.must_open_sink_breaker() {
             true => sink.open_until.is_some(),
             false => sink.lanes.iter().any(is_paused),
         });
@@ -156,14 +156,14 @@ impl Outage<'_> {
 
         for (lane, requests) in &self.lanes {
             let limit = match self.is_held_by_order(requests) {
-                true => FIRST_RETRIES + seconds / 5,
+                true => HELD_LANE_REQUESTS + seconds / 5,
                 false => probes,
             };
             let count = requests.len();
             ensure!(count <= limit, "{lane:?} cost {count} requests");
         }
 
-        if self.has_one_breaker() {
+        if self.must_open_sink_breaker() {
             let limit = (self.scenario.tenants.len() + probes) * self.scenario.nodes.len();
             let count: usize = self.lanes.values().map(Vec::len).sum();
             ensure!(count <= limit, "it cost {count} requests");
