@@ -85,7 +85,7 @@ spec:
               app.kubernetes.io/name: dispatcher
       containers:
         - name: dispatcher
-          image: registry.example.com/dispatcher:0.2.0
+          image: registry.example.com/dispatcher:0.3.0
           args: [serve, --config=/etc/dispatcher/dispatcher.toml]
           env:
             - name: AWS_REGION

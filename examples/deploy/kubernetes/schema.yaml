@@ -20,7 +20,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: schema
-          image: registry.example.com/dispatcher:0.2.0
+          image: registry.example.com/dispatcher:0.3.0
           args:
             - schema
             - --url=postgres://owner@db.example.com/hooks?sslmode=verify-full
