@@ -23,7 +23,7 @@ export RUSTDOC=$PWD/scripts/api/rustdoc.sh RUSTDOCFLAGS="--cap-lints allow"
 document=(doc --quiet --workspace --no-deps --lib --examples --document-private-items)
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$target/semver cargo "${document[@]}" --locked
 baseline_cargo "${document[@]}"
-python3 scripts/api/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
+python3 scripts/api/reexports.py "$target/baseline/doc" "$target/semver/doc"
 
 report=$target/semver/report.txt
 for crate in $(libraries baseline_cargo); do

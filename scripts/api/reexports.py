@@ -1,6 +1,6 @@
-"""Usage: semver_prepare.py BASELINE_FOLDER CURRENT_FOLDER
+"""Usage: reexports.py BASELINE_FOLDER CURRENT_FOLDER
 
-Edits rustdoc JSON to work around some limitations of cargo-semver-checks.
+Requires that `dispatcher` keeps its re-exports. Each folder has the rustdoc JSON of one revision.
 """
 
 import json
@@ -21,7 +21,7 @@ def members(crate: Json, module: Json) -> dict[str, Json]:
 
 
 def require_reexports(baseline: Path, current: Path) -> None:
-    """The tool ignores re-exports from other crates, and so would miss their removal."""
+    """cargo-semver-checks ignores re-exports from other crates."""
     old = json.loads((baseline / "dispatcher.json").read_text())
     new = json.loads((current / "dispatcher.json").read_text())
     names = members(new, root(new))
@@ -31,19 +31,4 @@ def require_reexports(baseline: Path, current: Path) -> None:
             sys.exit(f"dispatcher::{name} was removed")
 
 
-def remove_compat_names(path: Path) -> None:
-    """The tool takes a trait for sealed if any of its paths is hidden."""
-    crate = json.loads(path.read_text())
-    for key in root(crate)["inner"]["module"]["items"].copy():
-        use = crate["index"][str(key)]["inner"].get("use", {})
-        if use.get("source") == "crate::compat":
-            root(crate)["inner"]["module"]["items"].remove(key)
-    path.write_text(json.dumps(crate))
-
-
-def main(baseline: Path, current: Path) -> None:
-    require_reexports(baseline, current)
-    remove_compat_names(baseline / "dispatch_api.json")
-
-
-main(Path(sys.argv[1]), Path(sys.argv[2]))
+require_reexports(Path(sys.argv[1]), Path(sys.argv[2]))
