@@ -1,5 +1,7 @@
-//! The worker's interface in every release, on messages and a claim folder that 0e7d60a wrote.
-//! See `CONTRIBUTING.md`.
+//! The worker's interface in the previous release, on messages and a claim folder that older ones wrote.
+//!
+//! Together, the files in `5e6f9eb4` have every key and keyword value, except Kafka's. See
+//! `CONTRIBUTING.md`.
 
 use std::path::Path;
 
@@ -36,7 +38,7 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
         place.send_raw(message["Body"].as_str().unwrap()).await;
     }
     let address = format!("127.0.0.1:{}", free_port());
-    place.write(include_str!("worker.toml"));
+    place.write(include_str!("5e6f9eb4/worker.toml"));
     let mut worker = place
         .command(&["--json", "--metrics-addr", &address])
         .env("SQS_URL", place.server.endpoint())
@@ -125,7 +127,7 @@ async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
     });
     place.send_request(request).await;
     let address = format!("127.0.0.1:{}", free_port());
-    place.write(include_str!("2b231882.toml"));
+    place.write(include_str!("5e6f9eb4/raw.toml"));
     let mut worker = place
         .command(&["--json", "--metrics-addr", &address])
         .env("SQS_URL", place.server.endpoint())
@@ -172,7 +174,7 @@ fn the_schemas_keep_their_places() {
 #[tokio::test]
 async fn a_rate_limit_the_default_file_and_the_short_flag_are_accepted() {
     let place = Place::new().await;
-    place.write(include_str!("6be5f35e.toml"));
+    place.write(include_str!("5e6f9eb4/rate-limit.toml"));
 
     for arguments in [&["--check"][..], &["--check", "-c", "worker.toml"]] {
         let ran = finish(place.bare_command().args(arguments).spawn().unwrap()).await;
@@ -182,15 +184,15 @@ async fn a_rate_limit_the_default_file_and_the_short_flag_are_accepted() {
 
 #[cfg(feature = "nats")]
 #[tokio::test]
-async fn the_keys_and_flags_of_later_releases_are_accepted() {
+async fn the_remaining_keys_and_flags_are_accepted() {
     let configs = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .with_file_name("dispatcher/tests/compat/ce319c1/configs");
+        .with_file_name("dispatcher/tests/compat/5e6f9eb4/configs");
     let place = Place::new().await;
     for config in [
-        include_str!("a0f732a.toml"),
-        include_str!("ce319c1.toml"),
-        include_str!("ce319c1-single.toml"),
-        include_str!("d529f1ca.toml"),
+        include_str!("5e6f9eb4/nats.toml"),
+        include_str!("5e6f9eb4/aws.toml"),
+        include_str!("5e6f9eb4/nats-credentials.toml"),
+        include_str!("5e6f9eb4/fifo.toml"),
     ] {
         place.write(config);
         let mut check = place.command(&["--check", "--until-empty", "--log", "json"]);

@@ -1,19 +1,19 @@
-//! The messages and the dead-letter file that 0e7d60a wrote for `hooks.ndjson`.
+//! The messages and the dead-letter files that `send` wrote for `hooks.ndjson`.
 //!
-//! The worker's tests consume the same messages with their claim folder.
+//! The worker's tests consume the messages of 0e7d60a with their claim folder.
 
 use dispatch_api::message::{Content, Message};
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Operation, SqsServer};
 
-use super::read;
+use super::{RELEASE, read};
 use crate::support::{Workplace, server_with};
 
 async fn send(input: &str) -> SqsServer {
     let sqs = server_with(&["hooks.fifo", "a", "b"]).await;
     let workplace = Workplace::new("");
     let claims_url = format!("file://{}", workplace.path("claims").display());
-    let config = read("0e7d60a/dispatcher.toml")
+    let config = read(&format!("{RELEASE}/send/dispatcher.toml"))
         .replace("${CLAIMS_URL}", &claims_url)
         .replace("${SQS_URL}/000000000000/", &sqs.queue_url(""));
     workplace.write("dispatcher.toml", &config);
@@ -23,10 +23,10 @@ async fn send(input: &str) -> SqsServer {
 }
 
 fn recorded_messages() -> Vec<Value> {
-    serde_json::from_str(&read("0e7d60a/messages.json")).unwrap()
+    serde_json::from_str(&read(&format!("{RELEASE}/send/messages.json"))).unwrap()
 }
 
-/// The body of an SQS message without its claim-check reference, which 0e7d60a chose at random.
+/// The body of an SQS message without its claim-check reference, which may differ between runs.
 fn body(message: &Value) -> String {
     let body = message["Body"].as_str().unwrap();
     match Message::decode(body.as_bytes()).unwrap().content {
@@ -50,7 +50,7 @@ async fn receive(sqs: &SqsServer, queue: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn messages_stay_byte_identical() {
-    let sqs = send("0e7d60a/hooks.ndjson").await;
+    let sqs = send(&format!("{RELEASE}/send/hooks.ndjson")).await;
     let messages = receive(&sqs, "hooks.fifo").await;
     assert_eq!(messages.len(), 3);
     for (message, recorded) in messages.iter().zip(recorded_messages()) {
@@ -62,11 +62,13 @@ async fn messages_stay_byte_identical() {
 
 #[tokio::test]
 async fn a_dead_letter_file_reaches_each_sink_that_failed_and_no_other() {
-    let sqs = send("0e7d60a/dead-letters.ndjson").await;
     let recorded: Vec<_> = recorded_messages().iter().map(body).collect();
-    for queue in ["a", "b"] {
-        let bodies: Vec<_> = receive(&sqs, queue).await.iter().map(body).collect();
-        assert_eq!(bodies, recorded, "{queue}");
+    for folder in ["0e7d60a", &format!("{RELEASE}/send")] {
+        let sqs = send(&format!("{folder}/dead-letters.ndjson")).await;
+        for queue in ["a", "b"] {
+            let bodies: Vec<_> = receive(&sqs, queue).await.iter().map(body).collect();
+            assert_eq!(bodies, recorded, "{folder}: {queue}");
+        }
+        assert!(sqs.messages("hooks.fifo").unwrap().is_empty(), "{folder}");
     }
-    assert!(sqs.messages("hooks.fifo").unwrap().is_empty());
 }

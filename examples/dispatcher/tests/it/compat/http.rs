@@ -1,4 +1,4 @@
-//! The releases' routes, JSON fields and metrics.
+//! The previous release's routes, JSON fields and metrics.
 
 use std::collections::HashMap;
 
@@ -7,19 +7,13 @@ use serde_json::Value;
 
 use super::json::has_shape;
 use super::node::{Node, send};
-use super::read;
+use super::{RELEASE, read, recorded_files};
 use crate::support::postgres;
 use crate::wait::eventually;
 
-/// Each release, with the SQLite and PostgreSQL fixtures of its schema versions.
-const RELEASES: [(&str, &str, &str); 6] = [
-    ("1e6cff7", "sqlite-2", "postgres-1"),
-    ("a0f732a", "sqlite-5", "postgres-5"),
-    ("ce319c1", "sqlite-7", "postgres-11"),
-    ("2b231882", "sqlite-9", "postgres-14"),
-    ("6be5f35e", "sqlite-9", "postgres-14"),
-    ("d529f1ca", "sqlite-9", "postgres-14"),
-];
+/// The store fixtures of the release's schema versions.
+const SQLITE_FIXTURE: &str = "sqlite-9";
+const POSTGRES_FIXTURE: &str = "postgres-15";
 
 /// A request, and the release's response to it. Its line may have `{name}` placeholders.
 #[derive(Deserialize)]
@@ -33,8 +27,8 @@ struct Exchange {
 
 #[tokio::test]
 async fn routes_keep_their_statuses_and_fields_on_sqlite() {
-    for (release, fixture, _) in RELEASES {
-        verify_routes(release, &Node::on_sqlite(fixture).await).await;
+    for file in recorded_files("routes", ".ndjson") {
+        verify_routes(&file, &Node::on_sqlite(SQLITE_FIXTURE).await).await;
     }
 }
 
@@ -42,12 +36,12 @@ async fn routes_keep_their_statuses_and_fields_on_sqlite() {
 #[ignore = "needs PostgreSQL"]
 async fn routes_keep_their_statuses_and_fields_on_postgres() {
     let server = postgres::server();
-    for (release, _, fixture) in RELEASES {
-        verify_routes(release, &Node::on_postgres(fixture, &server).await).await;
+    for file in recorded_files("routes", ".ndjson") {
+        verify_routes(&file, &Node::on_postgres(POSTGRES_FIXTURE, &server).await).await;
     }
 }
 
-async fn verify_routes(release: &str, node: &Node) {
+async fn verify_routes(file: &str, node: &Node) {
     let mut placeholders = HashMap::from([
         ("admin", node.admin_url("")),
         ("ingest", node.ingest_url("")),
@@ -56,11 +50,10 @@ async fn verify_routes(release: &str, node: &Node) {
     for hook in &node.expected.hooks {
         placeholders.insert(&hook.dedupe_key, hook.id.clone());
     }
-    if let Some(quarantine) = node.expected.responses.get("/v1/quarantine") {
-        let id = quarantine["entries"][0]["id"].as_str().unwrap();
-        placeholders.insert("quarantined", id.to_owned());
-    }
-    for line in read(&format!("{release}/routes.ndjson")).lines() {
+    let quarantined = &node.expected.responses["/v1/quarantine"]["entries"][0]["id"];
+    placeholders.insert("quarantined", quarantined.as_str().unwrap().to_owned());
+
+    for line in read(file).lines() {
         let mut line = line.to_owned();
         for (name, value) in &placeholders {
             line = line.replace(&format!("{{{name}}}"), value);
@@ -118,20 +111,12 @@ impl Exchange {
 
 #[tokio::test]
 async fn metrics_keep_their_names_types_and_labels() {
-    for (release, fixture, _) in RELEASES {
-        // These releases added no metric.
-        if !["6be5f35e", "d529f1ca"].contains(&release) {
-            verify_metrics(release, &Node::on_sqlite(fixture).await).await;
-        }
-    }
-}
-
-async fn verify_metrics(release: &str, node: &Node) {
+    let node = Node::on_sqlite(SQLITE_FIXTURE).await;
     let post_hook = async |path| send(node.client.post(node.ingest_url(path)).body("{}")).await;
     let scrape =
         async || String::from_utf8(node.download(&node.admin_url("/metrics")).await).unwrap();
 
-    // A metric appears with its first event. The oldest fixture lacks these two sources.
+    // A metric appears with its first event.
     post_hook("/webhooks/signed").await;
     post_hook("/webhooks/filtered").await;
     assert_eq!(post_hook("/webhooks/unknown").await.status, 404);
@@ -144,7 +129,7 @@ async fn verify_metrics(release: &str, node: &Node) {
     node.post("/v1/sinks/missing/resume", "").await;
     eventually(async || find_metric(&scrape().await, "ankusa_replay_moved_total counter")).await;
 
-    let recorded = read(&format!("{release}/metrics.txt"));
+    let recorded = read(&format!("{RELEASE}/metrics.txt"));
     eventually(async || {
         // These fail until the circuit breaker opens.
         post_hook("/webhooks/missing/shop").await;

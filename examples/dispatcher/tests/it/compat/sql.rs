@@ -1,6 +1,6 @@
-//! The releases' documented SQL functions and views.
+//! The previous release's documented SQL functions and views.
 
-use super::read;
+use super::{RELEASE, read};
 use crate::support::postgres::{self, Database};
 
 /// Lists the signatures of `dispatch.enqueue` and the columns of `dispatch.backlog`.
@@ -18,7 +18,7 @@ async fn functions_and_views_keep_their_names_types_and_defaults() {
     let database = Database::create(&server).await;
     let rows = database.client.query(INTERFACE, &[]).await.unwrap();
     let actual: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
-    for recorded in read("ce319c1/sql.txt").lines() {
+    for recorded in read(&format!("{RELEASE}/sql.txt")).lines() {
         assert!(actual.contains(&recorded), "no `{recorded}` in {actual:#?}");
     }
 }
