@@ -17,11 +17,11 @@ use super::client::tail;
 use super::environment::{self, SECRET, SINK_SECRET, VERIFY_TOKEN};
 use super::serve::{self, Loaded, Started};
 use super::sign_in;
+use crate::config::DEFAULT_ADMIN_PORT;
 use crate::ingest::Preset;
 use crate::tenant::DEFAULT_TENANT;
 
 const DEFAULT_PORT: u16 = 4000;
-const DEFAULT_ADMIN_PORT: u16 = 4002;
 /// The name of a source without a provider.
 const PLAIN_SOURCE: &str = "hooks";
 const SINK: &str = "app";

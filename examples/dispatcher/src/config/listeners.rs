@@ -1,21 +1,26 @@
 //! `[admin]` and `[claim_check]`: their addresses and tokens.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::plugin::Problems;
+use dispatch_api::plugin::{HostServices, Problems, read_options};
 use host_common::claim_check::ObjectClaimCheck;
+use host_common::document::{Document, environment, file};
 use schemars::JsonSchema;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use url::Url;
 
+use super::under;
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::{Access, Mode};
 use crate::http::grant::Grant;
 
+pub(crate) const DEFAULT_ADMIN_PORT: u16 = 4002;
 const MIN_TOKEN_LENGTH: usize = 16;
 /// With the default `store.keep`, 14 days in a FIFO queue and 14 in its dead-letter queue.
 const REDEEM_GRACE_MS: u64 = 25 * 24 * 60 * 60 * 1_000;
@@ -197,8 +202,29 @@ impl RawAdmin {
         let access = self.auth.validate("admin", self.allow_insecure, problems);
         warn_of_overridden("admin", &access, problems);
         let ip = listen_ip("admin", self.ip.as_deref(), &access, problems);
-        (SocketAddr::new(ip, self.port.unwrap_or(4002)), access)
+        (SocketAddr::new(ip, self.port()), access)
     }
+
+    fn port(&self) -> u16 {
+        self.port.unwrap_or(DEFAULT_ADMIN_PORT)
+    }
+}
+
+/// Reads `admin.port` alone, for commands that have none of the file's secrets.
+pub(crate) fn admin_port(path: &Path) -> Result<u16, Problems> {
+    let document = file::parse(&Document::read(path)?)?;
+    let mut admin = document.get("admin").cloned().unwrap_or_else(|| json!({}));
+    if let Some(table) = admin.as_object_mut() {
+        table.retain(|key, _| key == "port");
+    }
+
+    let mut problems = Problems::new();
+    let admin = environment::fill(admin, "admin", &HostServices::new(), &mut problems);
+    let admin = problems.into_result(admin)?;
+
+    let mut problems = Problems::new();
+    let admin: RawAdmin = under("admin", &mut problems, |found| read_options(&admin, found));
+    problems.into_result(admin.port())
 }
 
 impl RawClaimCheck {

@@ -30,7 +30,7 @@ use host_common::terminal::warn;
 use serde_json::Value;
 
 pub(crate) use self::file::{ConfigFile, Definitions};
-pub(crate) use self::listeners::is_exposed;
+pub(crate) use self::listeners::{DEFAULT_ADMIN_PORT, admin_port, is_exposed};
 pub(crate) use self::mistakes::differs_in_case;
 pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};

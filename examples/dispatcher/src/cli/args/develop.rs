@@ -57,7 +57,8 @@ pub struct TriggerArgs {
     /// A request header; may be repeated
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
-    /// The admin listener; by default that of the file, or http://127.0.0.1:4002
+    /// The admin listener; by default 127.0.0.1 at the admin.port of --config or dispatcher.toml, or
+    /// at 4002
     #[arg(long, env = "DISPATCHER_URL", hide_env_values = true)]
     pub(crate) url: Option<String>,
     /// The webhook listener, if it is not reachable at its configured address

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use dispatch_api::message::EnvelopeId;
 
-pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:4002";
-
 /// The commands that use the admin API.
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
@@ -310,16 +308,16 @@ impl Operate {
 /// The address of the admin API, and the output format.
 #[derive(Debug, clap::Args)]
 pub struct AdminArgs {
-    /// The admin listener; if it has configured tokens, set DISPATCHER_TOKEN
+    /// The admin listener; by default 127.0.0.1 at the admin.port of dispatcher.toml, or at 4002. If
+    /// it has configured tokens, set DISPATCHER_TOKEN
     #[arg(
         long,
         global = true,
         value_name = "URL",
         env = "DISPATCHER_URL",
-        hide_env_values = true,
-        default_value = DEFAULT_URL
+        hide_env_values = true
     )]
-    pub url: String,
+    pub url: Option<String>,
     /// Print the response as JSON
     #[arg(long, global = true)]
     pub json: bool,

@@ -1,5 +1,7 @@
 //! `resend` and `explain`.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, bail};
 
 use super::api::Api;
@@ -64,22 +66,28 @@ async fn hook_id(api: &Api, id: &str) -> Result<String> {
     }
 }
 
-pub(super) async fn explain(api: &Api, args: SampleArgs) -> Result<Output> {
+pub(super) async fn explain(api: &Api, args: &SampleArgs) -> Result<Output> {
+    let request = api.post(&["explain"]).json(&sample(args)?)?;
+    Ok(verdicts(&request.send().await?))
+}
+
+pub(super) fn explain_offline(config: &Path, args: &SampleArgs) -> Result<Output> {
+    Ok(verdicts(&explain::offline(config, &sample(args)?)?))
+}
+
+fn sample(args: &SampleArgs) -> Result<Sample> {
     let headers = args.headers.iter().map(|header| parse_header(header));
     let headers = headers.collect::<Result<_>>()?;
     let body = args.body.as_deref().map(read_input).transpose()?;
-    let sample = Sample {
-        source: args.source,
-        tenant: args.tenant,
+    Ok(Sample {
+        source: args.source.clone(),
+        tenant: args.tenant.clone(),
         headers,
         body: body.unwrap_or_default(),
-    };
+    })
+}
 
-    let result: Explanation = match &args.config {
-        Some(path) => explain::offline(path, &sample)?,
-        None => api.post(&["explain"]).json(&sample)?.send().await?,
-    };
-
+fn verdicts(result: &Explanation) -> Output {
     let rows = result.sinks.iter().map(|sink| {
         let verdict = match (sink.selected, sink.undecided) {
             (true, false) => "selected",
@@ -90,5 +98,5 @@ pub(super) async fn explain(api: &Api, args: SampleArgs) -> Result<Output> {
         [sink.sink.clone(), verdict.to_owned()]
     });
     let event_type = format!("event type: {}", optional(result.event_type.as_ref()));
-    Ok(Output::table(&result, ["SINK", "RESULT"], rows).with_notes([event_type]))
+    Output::table(result, ["SINK", "RESULT"], rows).with_notes([event_type])
 }

@@ -1,5 +1,6 @@
 //! The commands that use the admin API.
 
+mod address;
 mod api;
 mod attempts;
 mod dashboard;
@@ -28,6 +29,7 @@ use host_common::terminal::{Exit, could_not_start, escape, warn};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use self::address::admin_url;
 use self::api::Api;
 use self::names::Names;
 use self::output::Output;
@@ -42,12 +44,18 @@ use crate::admin::types::{
 
 pub(crate) async fn run(command: Operate) -> Exit {
     let (as_json, names) = (command.admin().json, Names::of(&command));
-    let suggestions = Suggestions::for_service(&command.admin().url);
+    // It uses no service, and so needs no address.
+    if let Operate::Explain { sample, .. } = &command
+        && let Some(config) = &sample.config
+    {
+        let result = hooks::explain_offline(config, sample);
+        return finish(as_json, &Suggestions::default(), result);
+    }
+
     // The text of other commands can quote a hook, which must stay as it is.
     let is_advice = matches!(command, Operate::Status { .. } | Operate::Tenants { .. });
-
-    let result = async {
-        let api = &Api::new(&command.admin().url)?;
+    let url = command.admin().url.clone();
+    at_service(url.as_deref(), as_json, async |api, suggestions| {
         let mut output = execute(api, command).await?;
         if is_advice {
             output.rewrite_lines(|line| suggestions.complete(line));
@@ -59,28 +67,46 @@ pub(crate) async fn run(command: Operate) -> Exit {
             warn(&escape(&suggestions.complete(&format!("{unknown:#}"))));
         }
         Ok(output)
-    };
-    finish(as_json, &suggestions, result.await)
+    })
+    .await
 }
 
 pub(super) async fn source(SourceArgs { admin, command }: SourceArgs) -> Exit {
-    let result = async { sources::run(&Api::new(&admin.url)?, command).await };
-    finish(
-        admin.json,
-        &Suggestions::for_service(&admin.url),
-        result.await,
-    )
+    at_service(admin.url.as_deref(), admin.json, async |api, _| {
+        sources::run(api, command).await
+    })
+    .await
 }
 
 pub(super) async fn dashboard(DashboardArgs { url }: DashboardArgs) -> Exit {
-    let result = async { dashboard::link(&Api::new(&url)?).await };
-    finish(false, &Suggestions::for_service(&url), result.await)
+    at_service(url.as_deref(), false, async |api, _| {
+        dashboard::link(api).await
+    })
+    .await
 }
 
 pub(super) async fn trigger(args: TriggerArgs) -> Exit {
-    let suggestions = args.url.as_deref().map(Suggestions::for_service);
+    // The hook itself can be sent without the admin listener.
+    let url = admin_url(args.url.as_deref(), args.config.as_deref());
+    let suggestions = url.as_deref().map(Suggestions::for_service);
     let suggestions = suggestions.unwrap_or_default();
     finish(args.json, &suggestions, trigger::run(args).await)
+}
+
+/// Runs a command against the service at `url`, or else that of the default file.
+async fn at_service(
+    url: Option<&str>,
+    as_json: bool,
+    command: impl AsyncFnOnce(&Api, &Suggestions) -> Result<Output>,
+) -> Exit {
+    let url = match admin_url(url, None) {
+        Ok(url) => url,
+        Err(error) => return could_not_start(&escape(&error.to_string())),
+    };
+
+    let suggestions = Suggestions::for_service(&url);
+    let result = async { command(&Api::new(&url)?, &suggestions).await };
+    finish(as_json, &suggestions, result.await)
 }
 
 fn finish(as_json: bool, suggestions: &Suggestions, result: Result<Output>) -> Exit {
@@ -178,7 +204,7 @@ async fn execute(api: &Api, command: Operate) -> Result<Output> {
         Operate::Resend {
             sink, id, no_wait, ..
         } => hooks::resend(api, &id, sink, !no_wait).await,
-        Operate::Explain { sample, .. } => hooks::explain(api, sample).await,
+        Operate::Explain { sample, .. } => hooks::explain(api, &sample).await,
         Operate::Tenants { command, .. } => tenants::run(api, command).await,
         Operate::Quarantine { command, .. } => quarantine::run(api, command).await,
     }

@@ -2,9 +2,9 @@
 
 use clap::CommandFactory as _;
 
+use super::address::admin_url;
 use super::api::parse_url;
 use crate::cli::args::Cli;
-use crate::cli::args::operate::DEFAULT_URL;
 use crate::status::text::argument;
 
 const URL_VARIABLE: &str = "DISPATCHER_URL";
@@ -18,12 +18,13 @@ pub(super) struct Suggestions {
 
 impl Suggestions {
     pub(super) fn for_service(url: &str) -> Self {
-        let implied = std::env::var(URL_VARIABLE).unwrap_or_else(|_| DEFAULT_URL.to_owned());
-        Self::unless_implied(url, &implied)
+        let implied = admin_url(std::env::var(URL_VARIABLE).ok().as_deref(), None);
+        Self::unless_implied(url, implied.ok().as_deref())
     }
 
-    fn unless_implied(url: &str, implied: &str) -> Self {
-        let url = parse_url(url).filter(|url| parse_url(implied).as_ref() != Some(url));
+    fn unless_implied(url: &str, implied: Option<&str>) -> Self {
+        let implied = implied.and_then(parse_url);
+        let url = parse_url(url).filter(|url| implied.as_ref() != Some(url));
         let url = url.map(|url| {
             // The origin omits the password, which is a token.
             let origin = url.origin().ascii_serialization();
@@ -98,7 +99,7 @@ mod tests {
                 "see `dispatcher tenants list --url http://db:1`, `acme` and `dispatcher schema`",
             ),
         ] {
-            let suggestions = Suggestions::unless_implied(url, "http://implied:1");
+            let suggestions = Suggestions::unless_implied(url, Some("http://implied:1"));
             assert_eq!(suggestions.complete(line), expected);
         }
     }

@@ -1,6 +1,7 @@
 //! The admin API and the commands over it, as the person on call uses them.
 
 mod access;
+mod address;
 mod client;
 mod dry_runs;
 mod lanes;

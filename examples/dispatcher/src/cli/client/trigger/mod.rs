@@ -75,7 +75,7 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
     // An unusable admin API must not prevent the hook: the listener does not depend on it.
     let observer = match args.no_wait {
         true => None,
-        false => Some(Observer::start(&args, file.as_ref()).await),
+        false => Some(Observer::start(&args).await),
     };
     let mut report = post(&target, request).await?;
     let receipt: Receipt = serde_json::from_str(&report.response).unwrap_or_default();
@@ -192,8 +192,8 @@ struct Observer {
 }
 
 impl Observer {
-    async fn start(args: &TriggerArgs, file: Option<&File>) -> Result<Self> {
-        let api = target::admin_api(args, file)?;
+    async fn start(args: &TriggerArgs) -> Result<Self> {
+        let api = target::admin_api(args)?;
         let started_at = api.identity().await?.at;
         Ok(Self { api, started_at })
     }
