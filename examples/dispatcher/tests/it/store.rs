@@ -1,6 +1,7 @@
 //! The SQLite store and its files: restarts, backups and the write-ahead log. The rules that both
 //! stores share are tested in `src/store/contract`.
 
+use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -127,6 +128,51 @@ async fn the_log_shrinks_once_a_long_reader_is_gone() {
     assert!(log() > 12 << 20);
     drop(reader);
     until("the log is truncated", async || log() < 1 << 20).await;
+}
+
+#[tokio::test]
+async fn an_existing_store_loses_the_access_of_other_users_and_keeps_that_of_its_group() {
+    for (before, after) in [
+        (0o644, 0o640),
+        (0o666, 0o660),
+        (0o640, 0o640),
+        (0o600, 0o600),
+    ] {
+        let workplace = Workplace::new(
+            "http = { ip = '127.0.0.1', port = 0 }
+             admin.port = 0
+             store.url = 'sqlite:link.db'
+             sources.github = { verify.type = 'none', sinks = ['main'] }
+             sinks.main.kind = 'log'",
+        );
+        symlink("hooks.db", workplace.path("link.db")).unwrap();
+        let modes = |files: &[&str]| {
+            let metadata = files.iter().map(|file| workplace.path(file).metadata());
+            Vec::from_iter(metadata.map(|it| it.unwrap().permissions().mode() & 0o777))
+        };
+        let expose = |files: &[&str]| {
+            for file in files {
+                set_permissions(workplace.path(file), Permissions::from_mode(before)).unwrap();
+            }
+        };
+        let files = ["hooks.db", "hooks.db-wal", "hooks.db-shm", "hooks.db.lock"];
+
+        // An empty file, as for a bind mount.
+        workplace.write("hooks.db", "");
+        expose(&["hooks.db"]);
+        let mut service = Service::start(&workplace, &[]).await;
+        assert_eq!(modes(&files[..3]), [after; 3], "{before:o}");
+
+        // A kill leaves the side files behind.
+        service.child.kill().await.unwrap();
+        workplace.write("hooks.db.bak", "");
+        expose(&files);
+        expose(&["hooks.db.bak"]);
+        let service = Service::start(&workplace, &[]).await;
+        assert_eq!(modes(&files), [after; 4], "{before:o}");
+        assert_eq!(modes(&["hooks.db.bak"]), [before]);
+        assert!(!service.start_log.contains("chmod"));
+    }
 }
 
 #[tokio::test]
