@@ -1,18 +1,39 @@
 //! Lets the user of a service without `admin.auth` sign in to its admin API and dashboard.
 
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use host_common::terminal::warn;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::{Pid, getpid, getppid};
 use secrecy::{ExposeSecret as _, SecretString};
+use tokio::time::sleep;
 
 use crate::http::auth::Access;
-use crate::http::local_token::{self, Registration};
+use crate::http::local_token::{self, Registration, StorageError};
+
+/// How often a token or its record that could not be written is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why the user's commands cannot sign in.
+#[derive(Debug, thiserror::Error)]
+enum SignInError {
+    #[error(
+        "the admin API is closed until its token can be stored: {0}; set XDG_STATE_HOME to a \
+         writable folder, or configure admin.auth"
+    )]
+    NoToken(#[from] StorageError),
+    #[error(
+        "commands cannot find the admin token until its folder is writable: {cause}; meanwhile, set \
+         DISPATCHER_TOKEN to the content of {}",
+        .file.display()
+    )]
+    NoRecord { file: PathBuf, cause: io::Error },
+}
 
 /// Gives the admin listener the local token whenever its access rules call for it.
 pub(super) struct LocalAccess {
@@ -35,30 +56,42 @@ impl LocalAccess {
 
     /// Follows the current access rules. Call it after each reload.
     pub(super) fn update(&mut self) {
-        let access = self.access.load();
-        if !access.needs_local_token() {
-            self.registration = None;
-            return;
-        }
-        if self.registration.is_some() {
-            return;
-        }
-
-        match Registration::new(self.address) {
-            Ok(registration) => {
-                let access = access.with_local_token(&registration.token);
-                self.access.store(Arc::new(access));
-                self.registration = Some(registration);
-            }
-            Err(error) => warn(&format!(
-                "the admin API is closed, because its token cannot be stored: {error}; set \
-                 XDG_STATE_HOME to a writable folder, or configure admin.auth"
-            )),
+        if let Err(error) = self.register() {
+            warn(&error);
         }
     }
 
-    pub(super) fn token_path(&self) -> Option<&Path> {
-        Some(&self.registration.as_ref()?.path)
+    /// Repeats a failed update until it succeeds, as when a full disk has space again. Never returns.
+    pub(super) async fn retry(&mut self) {
+        // The update has already reported the failure.
+        while self.register().is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        std::future::pending().await
+    }
+
+    fn register(&mut self) -> Result<(), SignInError> {
+        let access = self.access.load();
+        if !access.needs_local_token() {
+            self.registration = None;
+            return Ok(());
+        }
+
+        let registration = match &mut self.registration {
+            Some(registration) => registration,
+            none => none.insert(Registration::new(self.address)?),
+        };
+        let recorded = registration.record();
+        self.access
+            .store(Arc::new(access.with_local_token(registration)));
+        recorded.map_err(|cause| SignInError::NoRecord {
+            file: registration.path(),
+            cause,
+        })
+    }
+
+    pub(super) fn token_path(&self) -> Option<PathBuf> {
+        self.registration.as_ref().map(Registration::path)
     }
 }
 

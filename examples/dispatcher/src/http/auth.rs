@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -11,11 +12,12 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use secrecy::{ExposeSecret as _, SecretString};
+use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::http::error::ApiError;
 use crate::http::grant::{Grant, Rule};
+use crate::http::local_token::Registration;
 
 /// The rights of the request's token. Without [`guard`], extracting it fails.
 pub(crate) type Caller = Extension<Arc<Grant>>;
@@ -43,8 +45,15 @@ pub struct Access {
     pub(crate) mode: Mode,
     /// The rights of the configured tokens, by digest.
     pub(crate) grants: HashMap<[u8; 32], Arc<Grant>>,
-    /// The digest of the [local token](super::local_token), if the listener accepts it.
-    pub(crate) local_token: Option<[u8; 32]>,
+    /// The [local token](super::local_token), if the listener accepts it.
+    pub(crate) local_token: Option<LocalToken>,
+}
+
+#[derive(Clone)]
+pub(crate) struct LocalToken {
+    digest: [u8; 32],
+    /// The token's file, while commands cannot find the token by themselves.
+    unrecorded_file: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for Access {
@@ -88,9 +97,13 @@ impl Access {
         self.tokens.is_empty() && !self.is_open()
     }
 
-    pub(crate) fn with_local_token(&self, token: &SecretString) -> Self {
+    pub(crate) fn with_local_token(&self, registration: &Registration) -> Self {
+        let token = LocalToken {
+            digest: Sha256::digest(registration.token.expose_secret()).into(),
+            unrecorded_file: (!registration.is_recorded()).then(|| registration.path()),
+        };
         Self {
-            local_token: Some(Sha256::digest(token.expose_secret()).into()),
+            local_token: Some(token),
             ..self.clone()
         }
     }
@@ -105,7 +118,10 @@ impl Access {
                 false => Mode::Token,
             };
         }
-        self.local_token = current.local_token.filter(|_| self.needs_local_token());
+        self.local_token = current
+            .local_token
+            .clone()
+            .filter(|_| self.needs_local_token());
         self
     }
 
@@ -136,7 +152,8 @@ impl Access {
         let shown = text(header::AUTHORIZATION).and_then(token);
         let shown: Option<[u8; 32]> = shown.map(|token| Sha256::digest(token).into());
         // Digests tell nothing of a token, however long they take to compare.
-        let is_known = |shown: &_| self.tokens.contains(shown) || self.local_token == Some(*shown);
+        let local = self.local_token.as_ref().map(|token| token.digest);
+        let is_known = |shown: &_| self.tokens.contains(shown) || local == Some(*shown);
         match shown.filter(is_known) {
             Some(digest) => Ok(self.grant(&digest)),
             None => Err(self.unauthenticated()),
@@ -165,13 +182,20 @@ impl Access {
         if !self.tokens.is_empty() {
             return error;
         }
-        error.with_message(match self.local_token {
-            Some(_) => {
+        let Some(token) = &self.local_token else {
+            return error.with_message("this listener is closed, because it has no token");
+        };
+        match &token.unrecorded_file {
+            Some(file) => error.with_message(format!(
+                "commands cannot find this service's token until it can write to the token's \
+                 folder: set DISPATCHER_TOKEN to the content of {}",
+                file.display()
+            )),
+            None => error.with_message(
                 "this service has no admin.auth, so only its own user can run commands, or get a \
-                 link that signs in from `dispatcher dashboard`"
-            }
-            None => "this listener is closed, because it has no token",
-        })
+                 link that signs in from `dispatcher dashboard`",
+            ),
+        }
     }
 }
 

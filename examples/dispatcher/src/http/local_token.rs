@@ -32,47 +32,89 @@ pub(crate) struct StorageError {
     cause: io::Error,
 }
 
-/// Offers the token to the user's commands, until it is dropped.
+/// A stored token. Once it has a record, the user's commands find it, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Registration {
     pub(crate) token: SecretString,
-    /// The file that holds the token across restarts.
-    pub(crate) path: PathBuf,
-    _record: NamedTempFile,
+    folder: PathBuf,
+    address: SocketAddr,
+    record: Option<NamedTempFile>,
 }
 
 impl Registration {
-    /// Reads or creates the token, and records that this process has bound `address`.
+    /// Reads or creates the token, and tries to record that this process has bound `address`.
     pub(crate) fn new(address: SocketAddr) -> Result<Self, StorageError> {
-        let register = |folder: PathBuf| {
-            Self::in_folder(&folder, address).map_err(|cause| StorageError { folder, cause })
-        };
         if let Some(folder) = chosen_folder() {
-            return register(folder);
+            return Self::in_folder(folder, address);
         }
 
         let system = Some(PathBuf::from(SYSTEM_FOLDER)).filter(|folder| is_own(folder));
-        let mut durable = home_folder().into_iter().chain(system);
-        let registered = durable.find_map(|folder| register(folder).ok());
-        registered.map_or_else(|| register(temporary_folder()), Ok)
+        let durable = home_folder().into_iter().chain(system);
+        Self::in_best_folder(durable, temporary_folder(), address)
     }
 
-    fn in_folder(folder: &Path, address: SocketAddr) -> io::Result<Self> {
-        let records = folder.join(RECORDS);
-        create_own_folder(folder)?;
+    /// Prefers the first folder that takes a record to the first that only has a token.
+    fn in_best_folder(
+        durable: impl Iterator<Item = PathBuf>,
+        temporary: PathBuf,
+        address: SocketAddr,
+    ) -> Result<Self, StorageError> {
+        let mut unrecorded = None;
+        for registration in durable.filter_map(|folder| Self::in_folder(folder, address).ok()) {
+            if registration.is_recorded() {
+                return Ok(registration);
+            }
+            unrecorded.get_or_insert(registration);
+        }
+
+        match Self::in_folder(temporary, address) {
+            Ok(registration) if registration.is_recorded() => Ok(registration),
+            last => unrecorded.map_or(last, Ok),
+        }
+    }
+
+    fn in_folder(folder: PathBuf, address: SocketAddr) -> Result<Self, StorageError> {
+        let token = match create_own_folder(&folder).and_then(|()| load_or_create(&folder)) {
+            Ok(token) => token,
+            Err(cause) => return Err(StorageError { folder, cause }),
+        };
+
+        let mut registration = Self {
+            token,
+            folder,
+            address,
+            record: None,
+        };
+        // The token is valid without a record, and the next attempt reports the cause.
+        _ = registration.record();
+        Ok(registration)
+    }
+
+    /// The file that holds the token across restarts.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.folder.join(TOKEN_FILE)
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.record.is_some()
+    }
+
+    /// Writes the record, unless it exists.
+    pub(crate) fn record(&mut self) -> io::Result<()> {
+        if self.is_recorded() {
+            return Ok(());
+        }
+
+        let records = self.folder.join(RECORDS);
         create_own_folder(&records)?;
-        let token = load_or_create(folder)?;
         delete_stale_records(&records);
 
-        let mut record = NamedTempFile::with_prefix_in(record_prefix(address), records)?;
+        let mut record = NamedTempFile::with_prefix_in(record_prefix(self.address), records)?;
         // Before the write, because a record that has content and no lock is stale.
         record.as_file().lock()?;
-        record.write_all(token.expose_secret().as_bytes())?;
-        Ok(Self {
-            token,
-            path: folder.join(TOKEN_FILE),
-            _record: record,
-        })
+        record.write_all(self.token.expose_secret().as_bytes())?;
+        self.record = Some(record);
+        Ok(())
     }
 }
 
@@ -225,7 +267,7 @@ mod tests {
     use super::*;
 
     fn register(folder: &Path, address: &str) -> Registration {
-        Registration::in_folder(folder, address.parse().unwrap()).unwrap()
+        Registration::in_folder(folder.to_owned(), address.parse().unwrap()).unwrap()
     }
 
     #[test]
@@ -243,6 +285,31 @@ mod tests {
         ] {
             let token = recorded_token(folder.path(), owner, address.parse().unwrap());
             assert_eq!(token.is_some(), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_folder_that_takes_no_record_is_used_only_if_no_other_does() {
+        for (unwritable, expected, is_recorded) in [
+            (&[][..], "home", true),
+            (&["home"], "system", true),
+            (&["home", "system"], "temporary", true),
+            (&["home", "system", "temporary"], "home", false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let folder = |name| root.path().join(name);
+            for name in unwritable {
+                fs::create_dir(folder(*name)).unwrap();
+                fs::write(folder(*name).join(RECORDS), "").unwrap();
+            }
+
+            let durable = ["home", "system"].map(folder).into_iter();
+            let address = "127.0.0.1:4002".parse().unwrap();
+            let service = Registration::in_best_folder(durable, folder("temporary"), address);
+
+            let service = service.unwrap();
+            assert_eq!(service.path(), folder(expected).join(TOKEN_FILE));
+            assert_eq!(service.is_recorded(), is_recorded, "{unwritable:?}");
         }
     }
 

@@ -205,10 +205,9 @@ async fn the_token_is_stored_in_the_home_or_else_in_a_temporary_folder() {
 }
 
 async fn a_node_that_cannot_store_the_token_accepts_hooks_with_its_api_closed() {
-    let file = config(&store_url(), "");
-    let workplace = Workplace::new(&file);
+    let workplace = Workplace::new(&config(&store_url(), ""));
     workplace.write("state", "a file in place of the folder");
-    let mut service = serve(&workplace).await;
+    let service = serve(&workplace).await;
 
     has(&service.start_log, "the admin API is closed");
     let client = anonymous_client_builder().build().unwrap();
@@ -222,9 +221,44 @@ async fn a_node_that_cannot_store_the_token_accepts_hooks_with_its_api_closed() 
     );
 
     std::fs::remove_file(workplace.path("state")).unwrap();
-    reload(&workplace, &mut service, &file, "configuration reloaded").await;
     let is_usable = async || whoami(&workplace, &service.admin).await.status == 0;
     until("the token is stored", is_usable).await;
+}
+
+#[tokio::test]
+async fn a_stored_token_works_without_a_record_and_commands_find_it_once_there_is_one() {
+    let file = config(SQLITE_URL, "");
+    let workplace = Workplace::new(&file);
+    serve(&workplace).await.child.kill().await.unwrap();
+    let token = workplace.read(TOKEN_FILE);
+    let path = workplace.path(TOKEN_FILE).display().to_string();
+
+    // As on a full disk, the token can be read, but no record can be written.
+    let records = "state/dispatcher/listeners";
+    std::fs::remove_dir_all(workplace.path(records)).unwrap();
+    workplace.write(records, "a file in place of the folder");
+    let mut service = serve(&workplace).await;
+    let admin = service.admin.clone();
+
+    for _ in 0..2 {
+        for (shown, expected) in [(Some(&*token), 200), (Some(TOKEN), 401), (None, 401)] {
+            assert_eq!(status(&admin, "v1/hooks", shown).await, expected);
+        }
+        let advice = format!("set DISPATCHER_TOKEN to the content of {path}");
+        has(&service.start_log, &advice);
+        has(&whoami(&workplace, &admin).await.stderr, &advice);
+        let mut advised = own(&workplace, &["whoami", "--url", &admin]);
+        let ran = output(advised.env("DISPATCHER_TOKEN", &token)).await;
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+
+        reload(&workplace, &mut service, &file, "meanwhile, set").await;
+    }
+
+    std::fs::remove_file(workplace.path(records)).unwrap();
+    let is_usable = async || whoami(&workplace, &admin).await.status == 0;
+    until("the record is written", is_usable).await;
+    let stranger = output(&mut command(&["whoami", "--url", &admin])).await;
+    has(&stranger.stderr, "only its own user can run commands");
 }
 
 async fn removing_the_last_admin_token_leaves_only_the_private_one() {
