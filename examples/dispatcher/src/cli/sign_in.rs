@@ -105,7 +105,7 @@ pub(super) fn link(dashboard: &str, token: &SecretString) -> String {
 pub(super) fn banner_url(admin: SocketAddr) -> String {
     // A container's runtime logs the terminal of its first process.
     let is_logged = getpid().is_init() || getppid().is_some_and(Pid::is_init);
-    if std::io::stderr().is_terminal()
+    if io::stderr().is_terminal()
         && !is_logged
         && let Some(service) = local_token::find(&[admin.ip()], admin.port())
     {
