@@ -54,8 +54,10 @@ pub(crate) async fn run(command: Operate) -> Exit {
 
     // The text of other commands can quote a hook, which must stay as it is.
     let is_advice = matches!(command, Operate::Status { .. } | Operate::Tenants { .. });
-    let url = command.admin().url.clone();
-    at_service(url.as_deref(), as_json, async |api, suggestions| {
+    let (api, suggestions) = client_for(command.admin().url.as_deref());
+
+    let result = async {
+        let api = &api?;
         let mut output = execute(api, command).await?;
         if is_advice {
             output.rewrite_lines(|line| suggestions.complete(line));
@@ -67,22 +69,20 @@ pub(crate) async fn run(command: Operate) -> Exit {
             warn(&escape(&suggestions.complete(&format!("{unknown:#}"))));
         }
         Ok(output)
-    })
-    .await
+    };
+    finish(as_json, &suggestions, result.await)
 }
 
 pub(super) async fn source(SourceArgs { admin, command }: SourceArgs) -> Exit {
-    at_service(admin.url.as_deref(), admin.json, async |api, _| {
-        sources::run(api, command).await
-    })
-    .await
+    let (api, suggestions) = client_for(admin.url.as_deref());
+    let result = async { sources::run(&api?, command).await };
+    finish(admin.json, &suggestions, result.await)
 }
 
 pub(super) async fn dashboard(DashboardArgs { url }: DashboardArgs) -> Exit {
-    at_service(url.as_deref(), false, async |api, _| {
-        dashboard::link(api).await
-    })
-    .await
+    let (api, suggestions) = client_for(url.as_deref());
+    let result = async { dashboard::link(&api?).await };
+    finish(false, &suggestions, result.await)
 }
 
 pub(super) async fn trigger(args: TriggerArgs) -> Exit {
@@ -93,20 +93,12 @@ pub(super) async fn trigger(args: TriggerArgs) -> Exit {
     finish(args.json, &suggestions, trigger::run(args).await)
 }
 
-/// Runs a command against the service at `url`, or else that of the default file.
-async fn at_service(
-    url: Option<&str>,
-    as_json: bool,
-    command: impl AsyncFnOnce(&Api, &Suggestions) -> Result<Output>,
-) -> Exit {
-    let url = match admin_url(url, None) {
-        Ok(url) => url,
-        Err(error) => return could_not_start(&escape(&error.to_string())),
-    };
-
-    let suggestions = Suggestions::for_service(&url);
-    let result = async { command(&Api::new(&url)?, &suggestions).await };
-    finish(as_json, &suggestions, result.await)
+/// A client for the service at `url`, or else for that of the default file.
+fn client_for(url: Option<&str>) -> (Result<Api>, Suggestions) {
+    match admin_url(url, None) {
+        Ok(url) => (Api::new(&url), Suggestions::for_service(&url)),
+        Err(error) => (Err(error.into()), Suggestions::default()),
+    }
 }
 
 fn finish(as_json: bool, suggestions: &Suggestions, result: Result<Output>) -> Exit {
