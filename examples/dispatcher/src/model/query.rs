@@ -67,6 +67,8 @@ pub(crate) struct HookQuery {
     /// Only hooks without a delivery, those with one that a route change filtered out, and those
     /// that the filter of `filter.sink` rejected.
     pub(crate) filtered: bool,
+    /// Omits the hooks that were stored without a route, and have not got one since.
+    pub(crate) routed: bool,
     /// The dedupe key, in any source and tenant.
     pub(crate) key: Option<String>,
     /// A text in the body. ASCII case is ignored.

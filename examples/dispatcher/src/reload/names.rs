@@ -86,7 +86,7 @@ pub(super) fn routes_in_file(file: &Definitions, tenant: &str) -> RouteTable {
 
 impl Live {
     /// Whether the tenant was deleted, and its name has not been reused.
-    pub(super) async fn is_deleted(&self, tenant: &str) -> Result<bool, StoreError> {
+    pub(crate) async fn is_deleted(&self, tenant: &str) -> Result<bool, StoreError> {
         // The deletion of a tenant without stored definitions changes only the routes.
         self.router().refresh_if_changed().await?;
         let vacant = Vacant::among([tenant], &self.catalog(), self.router().state);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{ChangeError, Live, Removed, check_tenant, detached};
+use super::{ChangeError, Live, Removed, check_tenant, detached, warnings};
 use crate::jobs;
-use crate::model::{Backlog, ConfigKey, Filter, Lives as _, Tenant};
+use crate::model::{Backlog, ConfigKey, Filter, Lives as _};
 use crate::store::StoreError;
 use crate::tenant::DEFAULT_TENANT;
 
@@ -108,7 +108,14 @@ impl Live {
     ) -> Result<Removed, ChangeError> {
         let key = ConfigKey::source(tenant, name);
         let (_, backlog) = self.check_source_removal(&key, removal).await?;
-        Ok(preview_dead_lettering(tenant, backlog))
+        let mut preview = preview_dead_lettering(tenant, backlog);
+
+        let is_last_definition = self.catalog().entries_of(tenant).count() == 1
+            && !self.definitions().routes.tenants.contains_key(tenant);
+        if is_last_definition && self.has_hooks(tenant).await? {
+            preview.warnings.push(warnings::LAST_SOURCE.to_owned());
+        }
+        Ok(preview)
     }
 
     async fn check_tenant_removal(
@@ -149,9 +156,7 @@ impl Live {
             // A deletion revokes a reuse that has defined nothing yet.
             return self.0.store.backend().is_name_reused(tenant).await;
         }
-        let (name, life) = (tenant.to_owned(), routing.life(tenant));
-        let hooks = Tenant { name, life }.restrict(Filter::default());
-        Ok(routing.has_known(tenant) || self.0.store.backend().count_hooks(&hooks).await? > 0)
+        Ok(routing.has_known(tenant) || self.has_hooks(tenant).await?)
     }
 
     fn is_stored(&self, tenant: &str) -> bool {

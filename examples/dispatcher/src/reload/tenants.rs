@@ -9,8 +9,8 @@ use super::catalog::Catalog;
 use super::feed::{Effects, Writer};
 use super::warnings::{of_followers, of_own_sources};
 use super::{
-    ChangeError, DeletedName, IfDeleted, Live, ManagedBy, SinkCheck, TenantChange, TenantPage,
-    TenantSummary, TenantView, check_tenant, detached,
+    ChangeError, DeletedName, IfDeleted, Live, ManagedBy, RemovedName, SinkCheck, TenantChange,
+    TenantPage, TenantSummary, TenantView, check_tenant, detached,
 };
 use crate::config::managed::{Compiled, NO_EVENT_TYPE, source_id};
 use crate::config::{redact, restore_sinks};
@@ -69,6 +69,8 @@ impl Live {
 
     pub(crate) async fn tenant(&self, tenant: &str) -> Result<TenantView, ChangeError> {
         let paused = self.find_tenant(tenant).await?;
+        let removed = self.is_removed(tenant).await?;
+
         let catalog = self.catalog();
         let entry = catalog.entries().get(&ConfigKey::tenant(tenant));
         let in_file = catalog.redacted_file["tenants"][tenant]["sinks"].as_array();
@@ -81,7 +83,11 @@ impl Live {
             managed_by: managed_by(&catalog, tenant),
             sinks: in_file.cloned().or_else(stored),
             paused,
-            error: catalog.error_of(&ConfigKey::tenant(tenant)),
+            error: match removed {
+                true => Some(RemovedName(tenant.to_owned()).to_string()),
+                false => catalog.error_of(&ConfigKey::tenant(tenant)),
+            },
+            removed,
         })
     }
 
@@ -169,7 +175,7 @@ impl Live {
     }
 
     /// Returns whether the tenant is paused. A tenant also exists without configuration, if a source
-    /// accepts its hooks or some are pending.
+    /// accepts its hooks or some are stored.
     async fn find_tenant(&self, tenant: &str) -> Result<bool, ChangeError> {
         // The file tolerates names that the API does not create.
         if !self.catalog().has_tenant(tenant) {
@@ -181,7 +187,14 @@ impl Live {
         if is_paused || self.serves(tenant) || backend.backlog_of(tenant, None).await?.pending > 0 {
             return Ok(is_paused);
         }
-        Err(self.missing_tenant(tenant).into())
+
+        if self.is_deleted(tenant).await? {
+            return Err(ChangeError::Gone(DeletedName(tenant.to_owned())));
+        }
+        match self.has_hooks(tenant).await? {
+            true => Ok(is_paused),
+            false => Err(self.missing_tenant(tenant).into()),
+        }
     }
 
     fn serves(&self, tenant: &str) -> bool {

@@ -47,8 +47,12 @@ pub(crate) struct TenantView {
     /// source, and empty if they cannot be read.
     pub(crate) sinks: Option<Vec<Value>>,
     pub(crate) paused: bool,
-    /// Why this node cannot build the sinks.
+    /// Why this node cannot build the sinks, or why the tenant cannot get any.
     pub(crate) error: Option<String>,
+    /// Present if the tenant has stored hooks, but no source accepts them any more. Its name stays
+    /// taken until it is deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) removed: bool,
 }
 
 /// The result of setting a tenant's sinks.
@@ -198,3 +202,13 @@ pub(crate) struct Broken {
      configuration file or a source defines the tenant"
 )]
 pub(crate) struct DeletedName(pub(super) String);
+
+/// A name that stays taken until its tenant is deleted.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the tenant `{0}` is no longer defined, but still has stored hooks, which would pass to a new \
+     tenant with this name: choose another name, or run `dispatcher tenants delete {0} --dead-letter` \
+     and then `dispatcher tenants set {0} --reuse`; to continue the same tenant with its hooks, add \
+     `[tenants.{0}]` to the configuration file and reload"
+)]
+pub(crate) struct RemovedName(pub(super) String);

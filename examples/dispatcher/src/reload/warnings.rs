@@ -9,6 +9,11 @@ use crate::routing::{BacklogMove, MoveOutcome};
 pub(super) const OMITTED_SINKS: &str = "sinks: is not set, so the tenant's sinks replace those of \
                                         this source: to keep its sinks, list them";
 
+/// An operator who means to add the source again could not do so.
+pub(super) const LAST_SOURCE: &str = "tenant: only this source defines it, so its name stays taken, \
+                                      and gets no new source, until the tenant is deleted: to \
+                                      replace the source, edit it or add the new one first";
+
 /// Warns of the pending deliveries that no sink will receive.
 pub(super) fn of_backlog(moves: &[BacklogMove]) -> impl Iterator<Item = String> {
     moves.iter().filter(|it| it.pending > 0).filter_map(|it| {

@@ -103,6 +103,11 @@ fn select<D: Database>(
         conditions += &and(&mut values, &D::contains("request"), literal);
     }
     conditions += &of_deliveries(db, query, &mut values);
+    conditions += &and(
+        &mut values,
+        "(SELECT 1 FROM deliveries WHERE hook = seq AND sink = ?) IS NULL",
+        query.routed.then(SinkId::unrouted).as_ref(),
+    );
 
     let other_sink = match query.filtered {
         true => &format!(

@@ -44,8 +44,10 @@ const pathOf = (tenant) => `tenants/${encodeURIComponent(tenant)}/sinks`;
 /** @type {(tenant: string) => Promise<Tenant>} */
 export const readTenant = (tenant) =>
   get(pathOf(tenant)).catch((error) => {
+    const absent = { tenant, managed_by: 'api', sinks: null, paused: false, error: null };
+    if (error.cause === 'tenant_deleted') return { ...absent, error: error.message, removed: true };
     if (error.cause !== 'tenant_not_found') throw error;
-    return { tenant, managed_by: 'api', sinks: null, paused: false, error: null, isNew: true };
+    return { ...absent, isNew: true };
   });
 
 /**

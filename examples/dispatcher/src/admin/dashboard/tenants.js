@@ -93,6 +93,8 @@ export function tenant({ tenant: name = '' }) {
       ]);
     },
     draw() {
+      if (record.removed) return removedTenant(record, status);
+
       // The tenant's status omits the configured sinks. The list of tenants has them from the same place.
       const configured = (record.sinks ?? []).map((entry) => fullName(entry, `${name}:`));
       const isConfigured = (/** @type {Sink} */ sink) => configured.includes(sink.name) && !sink.name.includes(':');
@@ -125,6 +127,23 @@ export function tenant({ tenant: name = '' }) {
     },
   };
 }
+
+/**
+ * A name that is taken. Its error says how to use it again.
+ * @param {Tenant} record
+ * @param {Status | null} status
+ */
+const removedTenant = (record, status) => [
+  h('h2', null, `Tenant ${record.tenant}`),
+  h(
+    'div',
+    { class: 'buttons' },
+    record.paused && may('routes:write') && pauseButton(record),
+    mayOpen('hooks') && link('Show its hooks', 'hooks', { tenant: record.tenant }),
+  ),
+  h('p', { class: 'bad error' }, prose(record.error)),
+  status && problemList(status, record.tenant),
+];
 
 /**
  * Why the tenant's hooks do not arrive, with the sink, its error and the next step.

@@ -226,6 +226,8 @@ export interface Tenant {
   sinks: SinkEntry[] | null;
   paused: boolean;
   error: string | null;
+  /** Its name is taken, and it can get no sink or source. The dashboard also sets it for a deleted tenant. */
+  removed?: boolean;
   /** Set by the dashboard for a tenant that does not exist yet. */
   isNew?: boolean;
 }

@@ -75,6 +75,12 @@ impl From<ChangeError> for ApiError {
             ChangeError::Deleted(name) => {
                 Self::conflict("tenant_deleted").with_message(name.to_string())
             }
+            ChangeError::Gone(name) => {
+                Self::not_found("tenant_deleted").with_message(name.to_string())
+            }
+            ChangeError::Removed(name) => {
+                Self::conflict("tenant_removed").with_message(name.to_string())
+            }
             ChangeError::HasDeliveries(backlog) => Self::conflict("source_has_deliveries")
                 .with_backlog(backlog.pending, backlog.in_flight),
             ChangeError::Store(error) => error.into(),

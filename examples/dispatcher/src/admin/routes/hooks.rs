@@ -36,6 +36,7 @@ pub(super) async fn list_hooks(
         filter: restrict(&operator, &caller, request.filter.resolve(operator.now())?)?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
+        routed: false,
         cursor: request.options.sequence_cursor()?,
         limit: request.options.limit(),
     };

@@ -77,7 +77,7 @@ pub(super) async fn list_sources(
     responses(
         (status = 200, description = "The preview of a dry run.", body = SourceChange),
         (status = 201, description = "The source accepts hooks.", body = SourceView),
-        (status = 409, description = "`source_exists`, `tenant_deleted` or `store_conflict`.", body = ErrorBody),
+        (status = 409, description = "`source_exists`, `tenant_deleted`, `tenant_removed` or `store_conflict`.", body = ErrorBody),
     ),
 )]
 pub(super) async fn create_source(
@@ -126,7 +126,7 @@ pub(super) async fn get_source(
     responses(
         (status = 200, description = "The new definition, which is in effect, or its preview.", body = SourceChange),
         (status = 404, description = "`source_not_found`.", body = ErrorBody),
-        (status = 409, description = "`source_exists` (in the file), `tenant_deleted` or `store_conflict`.", body = ErrorBody),
+        (status = 409, description = "`source_exists` (in the file), `tenant_deleted`, `tenant_removed` or `store_conflict`.", body = ErrorBody),
     ),
 )]
 pub(super) async fn replace_source(

@@ -48,7 +48,7 @@ pub(super) async fn list_tenants(
 /// Get a tenant's sinks
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", responses(
     (status = 200, description = "The tenant, with secrets redacted.", body = TenantView),
-    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+    (status = 404, description = "`tenant_not_found` or `tenant_deleted`.", body = ErrorBody),
 ))]
 pub(super) async fn get_tenant_sinks(
     operator: Context,
@@ -69,13 +69,13 @@ pub(super) async fn get_tenant_sinks(
 /// Replace a tenant's sinks
 ///
 /// Creates the tenant if necessary. Its backlog moves to the new sinks. The name of a deleted tenant
-/// requires `reuse`.
+/// requires `reuse`. A tenant that has stored hooks, but is no longer defined, must be deleted first.
 #[utoipa::path(
     put, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", params(SetTenant, DryRun),
     request_body(content = TenantDefinition, example = json!({"sinks": [{"name": "out", "kind": "log"}]})),
     responses(
         (status = 200, description = "The change, or its preview.", body = TenantChange),
-        (status = 409, description = "`tenant_deleted`, `tenant_read_only` or `store_conflict`.", body = ErrorBody),
+        (status = 409, description = "`tenant_deleted`, `tenant_removed`, `tenant_read_only` or `store_conflict`.", body = ErrorBody),
     ),
 )]
 pub(super) async fn put_tenant_sinks(
@@ -106,7 +106,7 @@ pub(super) async fn put_tenant_sinks(
 /// Its hooks are still accepted, and stay pending at every sink.
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/pause", tag = "tenants", params(DryRun), responses(
     (status = 200, description = "The paused tenant.", body = TenantPause),
-    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+    (status = 404, description = "`tenant_not_found` or `tenant_deleted`.", body = ErrorBody),
     (status = 409, description = "`store_conflict`.", body = ErrorBody),
 ))]
 pub(super) async fn pause_tenant(
@@ -120,7 +120,7 @@ pub(super) async fn pause_tenant(
 /// Resume a tenant
 #[utoipa::path(post, path = "/v1/tenants/{tenant}/resume", tag = "tenants", params(DryRun), responses(
     (status = 200, description = "The resumed tenant.", body = TenantPause),
-    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+    (status = 404, description = "`tenant_not_found` or `tenant_deleted`.", body = ErrorBody),
 ))]
 pub(super) async fn resume_tenant(
     operator: Context,

@@ -14,8 +14,9 @@ use crate::database::{Row, Statement, body, list, sequence_number, values};
 use crate::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::model::request::{self, Fields};
 use crate::model::{
-    BLOCKED, DeliveryRecord, Excerpt, FailureRecord, HookPage, HookQuery, HookRecord, HookSummary,
-    Order, Origin, RequestRecord, RerouteRecord, RerouteState, ResponseText, Result, SinkId,
+    BLOCKED, DeliveryRecord, Excerpt, FailureRecord, Filter, HookPage, HookQuery, HookRecord,
+    HookSummary, Order, Origin, RequestRecord, RerouteRecord, RerouteState, ResponseText, Result,
+    SinkId,
 };
 use crate::search::{Pacing, index, scan};
 use crate::store::backend::Hooks;
@@ -43,6 +44,23 @@ impl<D: Storage> Hooks for D {
             next: found.next,
             scan: found.progress,
         })
+    }
+
+    async fn last_source(&self, filter: &Filter, is_routed_only: bool) -> Result<Option<String>> {
+        let mut query = HookQuery {
+            filter: filter.clone(),
+            routed: is_routed_only,
+            limit: 1,
+            ..HookQuery::default()
+        };
+        loop {
+            let found = scan(self, &query, Order::NewestFirst, Pacing::FullSpeed).await?;
+            let newest = load(self, found.hooks, found.excerpts).await?.pop();
+            if newest.is_some() || found.next.is_none() {
+                return Ok(newest.map(|hook| hook.summary.source_id));
+            }
+            query.cursor = found.next;
+        }
     }
 
     async fn extend_index(&self) -> Result<bool> {

@@ -23,5 +23,6 @@ mod sharing;
 mod signatures;
 mod status;
 mod steering;
+mod taken;
 mod trust;
 mod verification;

@@ -80,11 +80,43 @@ impl Model {
 
     /// The statuses that a write may get.
     pub(super) fn statuses(&self, tenant: Tenant, write: &Write) -> Vec<u16> {
-        let config = &self.config;
-        let has_source = config.sources.contains_key(tenant);
         if self.rejects_name(tenant, write) {
             return vec![409];
         }
+        let hooks = self.hooks_that_take_name(tenant, write);
+        if hooks.iter().any(|hook| self.is_certainly_stored(hook)) {
+            return vec![409];
+        }
+
+        let mut statuses = self.statuses_by_definitions(tenant, write);
+        // Retention may have deleted the last of them since the last step.
+        statuses.extend((!hooks.is_empty()).then_some(409));
+        statuses
+    }
+
+    /// The hooks of a tenant without a definition, which keep the API from defining it again.
+    fn hooks_that_take_name(&self, tenant: Tenant, write: &Write) -> Vec<&Hook> {
+        if matches!(write, Write::DeleteTenant(_) | Write::DeleteSource(_))
+            || self.config.has_tenant(tenant)
+            || self.config.has_source(tenant, API_SOURCE)
+            || self.vacant.contains(tenant)
+        {
+            return Vec::new();
+        }
+
+        let hooks = self.hooks.values();
+        let own = hooks.filter(|hook| hook.tenant == tenant && !hook.is_ended);
+        own.filter(|hook| self.declared.contains(tenant) || !hook.is_unrouted())
+            .collect()
+    }
+
+    fn is_certainly_stored(&self, hook: &Hook) -> bool {
+        !(self.has_short_retention && hook.is_finished())
+    }
+
+    fn statuses_by_definitions(&self, tenant: Tenant, write: &Write) -> Vec<u16> {
+        let config = &self.config;
+        let has_source = config.sources.contains_key(tenant);
         let mut backlog = self.pending().filter(|(.., hook, _)| hook.tenant == tenant);
         let rejections = match write {
             Write::PutTenant(entries) => {
@@ -114,7 +146,7 @@ impl Model {
                 let is_living = !self.vacant.contains(tenant);
                 let hooks = self.hooks.values();
                 let hooks = Vec::from_iter(hooks.filter(|it| it.tenant == tenant && !it.is_ended));
-                let is_kept = |hook: &&Hook| !(self.has_short_retention && hook.is_finished());
+                let is_kept = |hook: &&Hook| self.is_certainly_stored(hook);
                 let exists = config.has_tenant(tenant)
                     || has_source
                     || has_backlog
