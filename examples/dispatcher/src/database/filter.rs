@@ -91,6 +91,7 @@ pub(crate) fn matches(
         format!("d.state = {state}"),
         and_sink(db, values, "d.sink", filter.sink.as_deref()),
         and(values, "d.hook > ?", filter.after_hook),
+        and(values, "d.hook <= ?", filter.cutoff.map(|it| it.last_hook)),
         and(values, tenant, filter.tenant.as_deref()),
         and(values, "d.code = ?", filter.code.as_deref()),
         and(values, &class, filter.error_class.as_deref()),

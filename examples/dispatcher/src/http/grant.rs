@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::error::ApiError;
-use crate::model::{Life, Lives, Tenant};
+use crate::model::{Life, Lives};
 use crate::tenant::DEFAULT_TENANT;
 
 /// A right that a token can have. Writing does not imply reading.
@@ -191,35 +191,26 @@ impl Grant {
     /// nothing of a deleted tenant with that name.
     pub(crate) fn view(&self, tenant: Option<&str>, lives: &dyn Lives) -> Option<Life> {
         let tenant = tenant.unwrap_or(DEFAULT_TENANT);
-        self.has_tenant(tenant).then(|| self.life(tenant, lives))
-    }
-
-    fn life(&self, tenant: &str, lives: &dyn Lives) -> Life {
-        match self.tenants {
+        self.has_tenant(tenant).then(|| match self.tenants {
             Some(_) => lives.life(tenant),
             None => Life::ALL,
-        }
+        })
     }
 
-    /// The tenant to filter a query by, given the one that the request names.
+    /// The name to filter a query by, given the one in the request.
     pub(crate) fn select_tenant(
         &self,
         requested: Option<String>,
-        lives: &dyn Lives,
-    ) -> Result<Option<Tenant>, ApiError> {
-        let name = match (requested, self.tenants()) {
-            (Some(tenant), _) => self.check_tenant(&tenant).map(|()| Some(tenant))?,
-            (None, None) => None,
-            (None, Some(tenants)) if tenants.len() == 1 => tenants.first().cloned(),
+    ) -> Result<Option<String>, ApiError> {
+        match (requested, self.tenants()) {
+            (Some(tenant), _) => self.check_tenant(&tenant).map(|()| Some(tenant)),
+            (None, None) => Ok(None),
+            (None, Some(tenants)) if tenants.len() == 1 => Ok(tenants.first().cloned()),
             (None, Some(_)) => {
                 let text = "required, because the token has several tenants";
-                return Err(ApiError::field("tenant", text));
+                Err(ApiError::field("tenant", text))
             }
-        };
-        Ok(name.map(|name| Tenant {
-            life: self.life(&name, lives),
-            name,
-        }))
+        }
     }
 }
 

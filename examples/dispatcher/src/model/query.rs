@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use super::delivery::DeliveryState;
 use super::sink_id::SinkId;
+use super::tenant::Cutoff;
 
 /// Selects deliveries. An absent field matches all. Replays store it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -49,6 +50,9 @@ pub(crate) struct Filter {
     /// Likewise, only quarantined requests that were received later.
     #[serde(skip)]
     pub(crate) quarantined_after: Option<i64>,
+    /// Only the hooks and quarantined requests up to the end of a deleted tenant.
+    #[serde(skip)]
+    pub(crate) cutoff: Option<Cutoff>,
 }
 
 impl Filter {

@@ -54,6 +54,17 @@ impl Life {
         filter.id.is_some() || filter.tenant.is_some() && is_earlier
     }
 
+    /// Limits a filter to the hooks and quarantined requests of the earlier tenants, if there are any.
+    pub(crate) fn restrict_to_predecessors(self, filter: Filter) -> Filter {
+        let (last_hook, at) = self
+            .predecessor
+            .map_or((0, 0), |end| (end.last_hook, end.at));
+        Filter {
+            cutoff: Some(Cutoff { last_hook, at }),
+            ..filter
+        }
+    }
+
     /// Zeroes the counts of the intervals that began before it.
     pub(crate) fn trim<T: Default>(self, counts: &mut [T], start: i64, step_ms: i64) {
         for (index, count) in (0..).zip(counts) {
@@ -88,7 +99,7 @@ impl Tenant {
     }
 }
 
-/// The last data that an erasure covers.
+/// The last data of a deleted tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cutoff {
     pub(crate) last_hook: i64,

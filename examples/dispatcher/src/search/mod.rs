@@ -96,6 +96,9 @@ pub(super) async fn scan(
 
     for mut range in ranges(db, query, order).await? {
         range.after = range.after.max(query.filter.after_hook.unwrap_or(i64::MIN));
+        if let Some(cutoff) = query.filter.cutoff {
+            range.last = range.last.min(cutoff.last_hook);
+        }
         while let Some(range) = remainder(range, found.next, order) {
             let is_spent = (hooks_read >= MAX_HOOKS && query.key.is_none())
                 || bytes_read >= MAX_BODY_BYTES

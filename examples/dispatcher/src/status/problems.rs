@@ -278,7 +278,8 @@ pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Probl
     let advice = match records.is_some_and(|it| it.is_latest_of_predecessor) {
         true => {
             "The last one belongs to a deleted tenant whose name has been reused. Discard that \
-                 tenant's dead letters, or replay them to a sink that the new tenant cannot read."
+                 tenant's dead letters, or replay them to a sink that the new tenant cannot read. \
+                 `--tenant NAME --deleted` selects them."
                 .to_owned()
         }
         false => latest.unwrap_or_default() + "Correct the cause, then replay or discard them.",

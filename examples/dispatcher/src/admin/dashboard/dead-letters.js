@@ -2,7 +2,7 @@
 
 import { may } from './access.js';
 import { get, request, sinkNames } from './api.js';
-import { filters } from './filters.js';
+import { HOLDER, filters } from './filters.js';
 import { ask, button, count, empty, errorCode, h, link, number, sentence, table, time } from './parts.js';
 import { rateField, startReplay } from './replay-dialog.js';
 import { select, selected } from './selection.js';
@@ -25,7 +25,7 @@ const LETTER_COLUMNS = { 'Dead-lettered': '', Hook: 'id', Source: '', Tenant: ''
 const ONLY_TO_TARGET = 'Only "Replay a time range" in Hooks, with a target sink, sends such hooks.';
 
 export function deadLetters(query) {
-  const selection = select(query, 'tenant', 'source_id', 'sink', 'code', 'since', 'until');
+  const selection = select(query, 'tenant', 'deleted', 'source_id', 'sink', 'code', 'since', 'until');
   let groups;
   let page;
   return {
@@ -37,6 +37,7 @@ export function deadLetters(query) {
       const bar = filters('dead', selection, {
         source_id: ['Source'],
         tenant: ['Tenant'],
+        deleted: HOLDER,
         sink: ['Sink', sinkNames()],
         code: ['Error'],
         since: ['Since'],
@@ -89,9 +90,15 @@ const letterRow = (letter) => ({
   ],
 });
 
-async function replay(filter, { count: total, maybe_stored: maybe }, what) {
+/** How many of the selected dead letters belong to deleted tenants. With `hasMore`, that is a lower bound. */
+async function ofDeletedTenants(filter, total) {
+  if (filter.deleted) return { found: total, hasMore: false };
   const { entries, next_cursor: hasMore } = await get('dlq', { ...filter, limit: MAX_EXAMINED });
-  const skipped = entries.filter((letter) => letter.tenant_deleted).length;
+  return { found: entries.filter((letter) => letter.tenant_deleted).length, hasMore };
+}
+
+async function replay(filter, { count: total, maybe_stored: maybe }, what) {
+  const { found: skipped, hasMore } = await ofDeletedTenants(filter, total);
   const title = `Replay ${what}`;
   if (skipped >= total) {
     return ask({ title, text: [selected(filter), `They belong to a deleted tenant. ${ONLY_TO_TARGET}`], close: 'Close' });
@@ -112,10 +119,15 @@ async function replay(filter, { count: total, maybe_stored: maybe }, what) {
   });
 }
 
-function discard(filter, total, what) {
+async function discard(filter, total, what) {
+  const { found, hasMore } = await ofDeletedTenants(filter, total);
   ask({
     title: `Discard ${what}`,
-    text: [selected(filter), 'They can no longer be replayed, and expire like delivered hooks.'],
+    text: [
+      selected(filter),
+      found > 0 && `This includes ${hasMore ? 'at least ' : ''}${count(found, 'dead letter')} of a deleted tenant.`,
+      'They can no longer be replayed, and expire like delivered hooks.',
+    ],
     go: `Discard ${count(total, 'dead letter')}`,
     danger: true,
     async run(_, progress, signal) {

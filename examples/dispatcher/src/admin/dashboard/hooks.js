@@ -5,7 +5,7 @@
 
 import { may, mayOpen } from './access.js';
 import { get, sinkNames } from './api.js';
-import { filters } from './filters.js';
+import { HOLDER, filters } from './filters.js';
 import { deliveryState } from './hook.js';
 import { button, count, empty, h, link, size, table, time } from './parts.js';
 import { replayHooks } from './replay-dialog.js';
@@ -107,6 +107,7 @@ export function hooks(query, { redraw, signal }) {
           until: ['Until'],
           source_id: ['Source'],
           tenant: ['Tenant'],
+          deleted: HOLDER,
           sink: ['Sink', sinkNames()],
           state: ['State', ['waiting', 'delivered', 'dead', 'discarded', 'filtered']],
           event_type: ['Event type'],
@@ -128,7 +129,7 @@ function replayAction(filter) {
   const { state, code } = filter;
   if (state === 'dead' || (code && !state)) {
     // Dead letters are selected by the time of their failure, so the range does not carry over.
-    return mayOpen('dead') && link('Replay the dead letters', 'dead', select(filter, 'tenant', 'source_id', 'sink', 'code'));
+    return mayOpen('dead') && link('Replay the dead letters', 'dead', select(filter, 'tenant', 'deleted', 'source_id', 'sink', 'code'));
   }
   if (code || state === 'waiting' || state === 'discarded') return empty('A replay cannot select by this state or error.');
   return button('Replay a time range …', () => replayHooks(filter));
@@ -138,7 +139,7 @@ function replayAction(filter) {
 const notListed = (filter) =>
   empty(
     'Delivered hooks are deleted after store.keep. Rejected and quarantined requests are not searched. ',
-    mayOpen('rejected') && link('Show rejected requests', 'rejected', select(filter, 'tenant', 'source_id')),
+    mayOpen('rejected') && link('Show rejected requests', 'rejected', select(filter, 'tenant', 'deleted', 'source_id')),
   );
 
 /** @param {Hook} hook */

@@ -6,7 +6,7 @@
 import { may } from './access.js';
 import { get, send } from './api.js';
 import { readBody, readable } from './body.js';
-import { filters } from './filters.js';
+import { HOLDER, filters } from './filters.js';
 import { ask, button, count, empty, h, link, number, size, table, time } from './parts.js';
 import { rejectionList } from './rejections.js';
 import { countReplay, startReplay } from './replay-dialog.js';
@@ -18,7 +18,7 @@ const QUARANTINE_COLUMNS = { Received: '', Source: '', Tenant: '', Size: 'number
 
 /** @param {Query} query */
 export function rejected(query) {
-  const filter = select(query, 'tenant', 'source_id', 'since');
+  const filter = select(query, 'tenant', 'deleted', 'source_id', 'since');
   const { tenant, since, cursor } = query;
   /** @type {Page<Rejections> | false} */
   let rejections;
@@ -27,12 +27,12 @@ export function rejected(query) {
   return {
     async load() {
       [rejections, quarantined] = await Promise.all([
-        may('metrics:read') && get('rejections', { tenant, since: since ?? '3d' }),
+        may('metrics:read') && !filter.deleted && get('rejections', { tenant, since: since ?? '3d' }),
         may('quarantine:read') && get('quarantine', { ...filter, cursor, limit: PAGE }),
       ]);
     },
     draw: () => [
-      filters('rejected', query, { since: ['Since'], source_id: ['Source'], tenant: ['Tenant'] }),
+      filters('rejected', query, { since: ['Since'], source_id: ['Source'], tenant: ['Tenant'], deleted: HOLDER }),
       rejections && h('section', null, rejectionList(rejections.entries, filter)),
       quarantined && h('section', null, quarantineList(quarantined, filter, !cursor)),
     ],
@@ -48,6 +48,8 @@ function quarantineList({ entries, next_cursor: cursor }, filter, isFirstPage) {
   const heading = h('h2', null, 'Quarantine');
   const older = cursor && link('Older requests', 'rejected', { ...filter, cursor });
   if (!entries.length) return [heading, empty('No quarantined requests.'), older];
+  /** @type {(entry: Quarantined) => Query} */
+  const only = ({ id, tenant_id: tenant }) => ({ tenant: tenant ?? undefined, deleted: filter.deleted, id });
   const rows = entries.map((entry) => ({
     key: entry.id,
     cells: [
@@ -56,7 +58,7 @@ function quarantineList({ entries, next_cursor: cursor }, filter, isFirstPage) {
       entry.tenant_id ?? '–',
       size(entry.size),
       entry.reason,
-      [button('Show body', () => showBody(entry.id)), actions({ tenant: entry.tenant_id ?? undefined, id: entry.id }, '', 1)],
+      [button('Show body', () => showBody(entry.id)), actions(only(entry), '', 1)],
     ],
   }));
 
@@ -76,7 +78,8 @@ function quarantineList({ entries, next_cursor: cursor }, filter, isFirstPage) {
  * @param {Quarantined[]} entries
  * @param {Query} filter
  */
-function advice(entries, { tenant }) {
+function advice(entries, { tenant, deleted }) {
+  if (deleted) return h('p', null, 'The requests of a deleted tenant are never released.');
   const ids = [...new Set(entries.map((entry) => entry.source_id))];
   const managed = ids.filter(ownerOf);
   const edit = link('edit the source', 'sources', { tenant, search: managed.length === 1 ? managed[0] : null });
@@ -87,7 +90,7 @@ function advice(entries, { tenant }) {
 
 /** @type {(filter: Query, suffix: string, listed?: number) => unknown[]} `listed` is absent if there are further pages. */
 const actions = (filter, suffix, listed) => [
-  may('quarantine:write', 'replays:write') && button(`Release${suffix}`, () => release(filter)),
+  may('quarantine:write', 'replays:write') && !filter.deleted && button(`Release${suffix}`, () => release(filter)),
   may('quarantine:write') && button(`Delete${suffix}`, () => remove(filter, listed)),
 ];
 
@@ -113,7 +116,7 @@ async function release(filter) {
  * @param {number} [listed]
  */
 async function remove(query, listed) {
-  const total = may('replays:write') ? await countReplay({ kind: 'quarantine', ...query }) : listed;
+  const total = may('replays:write') && !query.deleted ? await countReplay({ kind: 'quarantine', ...query }) : listed;
   const what = total === undefined ? `more than ${PAGE} requests` : count(total, 'request');
   ask({
     title: 'Delete quarantined requests',

@@ -58,7 +58,7 @@ export function replayHooks(filter) {
   const inputs = Object.entries(labels).map(([name, label]) =>
     h('label', null, label, h('input', { name, value: filter[name], placeholder: 'all' })),
   );
-  const to = h('input', { name: 'to', placeholder: 'as routed' });
+  const to = h('input', { name: 'to', placeholder: filter.deleted ? '' : 'as routed', required: Boolean(filter.deleted) });
   // A target takes hooks of any history. The form omits disabled controls.
   to.addEventListener('input', () => {
     kind.disabled = to.form.elements.sink.disabled = to.value.trim() !== '';
@@ -79,14 +79,15 @@ export function replayHooks(filter) {
     fields: h('div', { class: 'pairs' }, fields),
     go: 'Count',
     async preview(form) {
-      const values = formValues(form);
+      /** @type {Query} */
+      const values = { ...formValues(form), deleted: filter.deleted };
       const request = { ...values, until: values.to ? withUnit(values.until) : values.until };
       const total = await countReplay(request);
       if (!total) throw new Error(values.to ? 'No hook matches.' : `No ${values.kind} hook matches.`);
       const bound = total < MAX_EXACT_TOTAL ? '' : 'at least ';
       const what = bound + count(total, values.kind === 'delivered' ? 'message' : 'hook');
       const takes = duration((total / Number(values.rate)) * 1000);
-      const selection = select(values, ...Object.keys(labels), 'since', 'until');
+      const selection = select(values, ...Object.keys(labels), 'deleted', 'since', 'until');
       return {
         text: [`Replaying ${what}${values.to ? ` to ${values.to}` : ''} takes about ${takes}. `, selected(selection)],
         go: `Replay ${what}`,

@@ -21,13 +21,13 @@ export const select = (query, ...names) => Object.fromEntries(names.map((name) =
  * `tenant acme, sink main, until 12:03:11`. It always says whose hooks are selected.
  * @param {Record<string, unknown>} selection
  */
-export function describe({ tenant = ownTenant(), ...others }) {
+export function describe({ tenant = ownTenant(), deleted, ...others }) {
   const filters = Object.entries(others).filter(([, value]) => value);
   const words = filters.map(([name, value]) => {
     const isTime = (name === 'since' || name === 'until') && Number(value);
     return [', ', LABELS[name] ?? name, ' ', isTime ? time(Number(value)) : String(value)];
   });
-  return [tenant ? `tenant ${tenant}` : others.id ? 'one entry' : 'all tenants', words];
+  return [tenant ? `${deleted ? 'deleted ' : ''}tenant ${tenant}` : others.id ? 'one entry' : 'all tenants', words];
 }
 
 /**

@@ -2,6 +2,7 @@
 
 use axum::Json;
 
+use super::selection::select_tenant;
 use super::{ApiResult, Caller, Context};
 use crate::admin::extract::Query;
 use crate::admin::types::{
@@ -24,9 +25,8 @@ pub(super) async fn get_status(
     caller: Caller,
     Query(query): Query<TenantQuery>,
 ) -> ApiResult<Json<Assessment>> {
-    let tenant = caller.select_tenant(query.tenant, &**operator)?;
-    let tenant = tenant.as_ref().map(|it| &*it.name);
-    let status = operator.inspector.status(tenant).await?;
+    let tenant = caller.select_tenant(query.tenant)?;
+    let status = operator.inspector.status(tenant.as_deref()).await?;
     Ok(Json(Assessment {
         at: status.at,
         level: status.level,
@@ -45,7 +45,7 @@ pub(super) async fn get_series(
     Query(query): Query<SeriesQuery>,
 ) -> ApiResult<Json<Chart>> {
     let sink = query.sink.as_deref();
-    let tenant = caller.select_tenant(query.tenant, &**operator)?;
+    let tenant = select_tenant(&operator, &caller, query.tenant).await?;
     if let Some(tenant) = &tenant {
         let sink =
             sink.ok_or_else(|| ApiError::field("sink", "required for the series of a tenant"))?;
@@ -81,7 +81,7 @@ pub(super) async fn list_outages(
     caller: Caller,
     Query(query): Query<OutageQuery>,
 ) -> ApiResult<Json<List<Outage>>> {
-    let tenant = caller.select_tenant(query.tenant, &**operator)?;
+    let tenant = select_tenant(&operator, &caller, query.tenant).await?;
     let now = operator.now();
     let since = resolve_time("since", query.since, now)?.unwrap_or(now - OUTAGE_WINDOW_MS);
 
@@ -120,7 +120,7 @@ pub(super) async fn list_rejections(
     caller: Caller,
     Query(query): Query<RejectionQuery>,
 ) -> ApiResult<Json<List<Rejections>>> {
-    let tenant = caller.select_tenant(query.tenant, &**operator)?;
+    let tenant = select_tenant(&operator, &caller, query.tenant).await?;
     let now = operator.now();
     let since = resolve_time("since", query.since, now)?.unwrap_or(now - REJECTION_WINDOW_MS);
     let store = operator.store.backend();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::Json;
 use tokio::time::sleep;
 
-use super::{ApiResult, Caller, Context, restrict};
+use super::selection::restrict;
+use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{Query, QueryAndBody};
 use crate::admin::types::{
     AbandonOptions, DeadLetterGroups, DeadLetterPage, DeadLettered, DeliveryFilter, Discarded,
@@ -29,7 +30,7 @@ pub(super) async fn list_dead_letters(
     caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Paging>>,
 ) -> ApiResult<Json<DeadLetterPage>> {
-    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?;
     let cursor = request.options.cursor(DeadLetterCursor::parse)?;
     let limit = request.options.limit();
 
@@ -66,7 +67,7 @@ pub(super) async fn group_dead_letters(
     caller: Caller,
     Query(filter): Query<DeliveryFilter>,
 ) -> ApiResult<Json<DeadLetterGroups>> {
-    let filter = restrict(&operator, &caller, filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, filter.resolve(operator.now())?).await?;
     let groups = operator.store.backend().dead_letter_groups(&filter).await?;
     let total = groups.iter().map(|group| group.count).sum();
     Ok(Json(DeadLetterGroups { total, groups }))
@@ -80,9 +81,10 @@ pub(super) async fn group_dead_letters(
 ))]
 pub(super) async fn discard_dead_letters(
     operator: Context,
+    caller: Caller,
     QueryAndBody(filter): QueryAndBody<DeliveryFilter>,
 ) -> ApiResult<Json<Discarded>> {
-    let filter = filter.resolve(operator.now())?;
+    let filter = restrict(&operator, &caller, filter.resolve(operator.now())?).await?;
     let deleted = operator.store.backend().discard(&filter).await?;
     tracing::info!(deleted, "discarded dead letters");
     Ok(Json(Discarded { deleted }))
@@ -96,9 +98,10 @@ pub(super) async fn discard_dead_letters(
 )]
 pub(super) async fn abandon_deliveries(
     operator: Context,
+    caller: Caller,
     QueryAndBody(request): QueryAndBody<Filtered<DeliveryFilter, AbandonOptions>>,
 ) -> ApiResult<Json<DeadLettered>> {
-    let filter = request.filter.resolve(operator.now())?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?;
     let as_of = resolve_time("as_of", request.options.as_of, operator.now())?;
     if filter.is_all() && !request.options.all {
         let message = "expected a filter such as id, sink or tenant, or `all` set to true";

@@ -7,7 +7,8 @@ use axum::response::Response;
 use dispatch_api::__private::{SignatureHeaders, is_private_header};
 use dispatch_api::message::EnvelopeId;
 
-use super::{ApiResult, Caller, Context, download, restrict};
+use super::selection::restrict;
+use super::{ApiResult, Caller, Context, download};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
@@ -33,7 +34,7 @@ pub(super) async fn list_hooks(
         key: request.filter.key.take(),
         text: request.filter.text.take(),
         whole: request.filter.whole,
-        filter: restrict(&operator, &caller, request.filter.resolve(operator.now())?)?,
+        filter: restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
         routed: false,

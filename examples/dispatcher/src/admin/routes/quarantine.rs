@@ -4,7 +4,8 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use super::{ApiResult, Caller, Context, download, restrict};
+use super::selection::restrict;
+use super::{ApiResult, Caller, Context, download};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
@@ -27,7 +28,7 @@ pub(super) async fn list_quarantined(
     caller: Caller,
     Query(request): Query<Filtered<QuarantineFilter, Paging>>,
 ) -> ApiResult<Json<Page<QuarantineEntry>>> {
-    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?;
     let cursor = request.options.sequence_cursor()?;
     let store = operator.store.backend();
     let page = store
@@ -78,9 +79,10 @@ pub(super) async fn get_quarantined_body(
 ))]
 pub(super) async fn discard_quarantined(
     operator: Context,
+    caller: Caller,
     QueryAndBody(request): QueryAndBody<Filtered<QuarantineFilter, Limit>>,
 ) -> ApiResult<Json<QuarantineDeleted>> {
-    let filter = request.filter.resolve(operator.now())?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?;
     let limit = request.options.limit.unwrap_or(DEFAULT_DISCARD_LIMIT);
     let store = operator.store.backend();
     let result = store

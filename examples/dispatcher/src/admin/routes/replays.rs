@@ -6,12 +6,13 @@ use axum::Json;
 use axum::http::StatusCode;
 use dispatch_api::message::EnvelopeId;
 
+use super::selection::restrict;
 use super::{ApiResult, Caller, Context};
 use crate::admin::Operator;
 use crate::admin::extract::{Fields, JsonBody, Path};
 use crate::admin::types::{
     DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, RangeFilter, Replay, ReplayKind,
-    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayToOptions, Replays,
+    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayToOptions, Replays, Selection,
     resolve_time,
 };
 use crate::http::error::ApiError;
@@ -81,8 +82,11 @@ async fn read_replay(
     fields: &Fields,
 ) -> ApiResult<NewReplay> {
     let (to, Filtered { filter, options }) = match fields.text("to") {
-        Some(to) => (Some(to.to_owned()), read_directed(operator, fields).await?),
-        None => (None, parse_request(fields, operator.now())?),
+        Some(to) => (
+            Some(to.to_owned()),
+            read_directed(operator, caller, fields).await?,
+        ),
+        None => (None, read_by_kind(operator, caller, fields).await?),
     };
     check_kind(caller, options.kind)?;
 
@@ -101,6 +105,7 @@ async fn read_replay(
 
 async fn read_directed(
     operator: &Operator,
+    caller: &Caller,
     fields: &Fields,
 ) -> ApiResult<Filtered<Filter, ReplayOptions>> {
     if fields.text("kind").is_some() {
@@ -116,7 +121,10 @@ async fn read_directed(
 
     filter.default_to_all_time();
     let until_begins = resolve_time("until", filter.until.clone(), operator.now())?;
-    let mut filter = filter.resolve(operator.now())?;
+    let Selection {
+        mut filter,
+        deleted,
+    } = filter.resolve(operator.now())?;
     let owner = operator.live.owner_of_sink(&options.to).await?;
     if let Some(owner) = &owner {
         let tenant = filter.tenant.get_or_insert_with(|| owner.clone());
@@ -130,13 +138,18 @@ async fn read_directed(
         return Err(operator.live.missing_sink(&options.to).into());
     }
 
-    // For the count. The replay itself examines each hook's tenant.
     let routing = operator.store.backend().router().state;
-    if let Some(name) = filter
+    if deleted {
+        filter = restrict(operator, caller, Selection { filter, deleted }).await?;
+        // A stored replay selects a deleted tenant by the time of its end.
+        let ends = [filter.until, filter.cutoff.map(|cutoff| cutoff.at)];
+        filter.until = ends.into_iter().flatten().min();
+    } else if let Some(name) = filter
         .tenant
         .clone()
         .filter(|name| !routing.is_vacant(name))
     {
+        // For the count. The replay itself examines each hook's tenant.
         let life = routing.life(&name);
         // The day or the second of a deletion selects the deleted tenant, and never its successor.
         if until_begins.is_some_and(|at| !life.has_time(at)) {
@@ -180,8 +193,13 @@ fn check_one_life(life: Life, filter: &Filter) -> ApiResult<()> {
     ))
 }
 
-fn parse_request(fields: &Fields, now: i64) -> ApiResult<Filtered<Filter, ReplayOptions>> {
-    let (filter, options) = match fields.text("kind") {
+async fn read_by_kind(
+    operator: &Operator,
+    caller: &Caller,
+    fields: &Fields,
+) -> ApiResult<Filtered<Filter, ReplayOptions>> {
+    let now = operator.now();
+    let (selection, options) = match fields.text("kind") {
         Some("dlq") => {
             let request: Filtered<DeliveryFilter, ReplayOptions> = fields.parse()?;
             (request.filter.resolve(now)?, request.options)
@@ -202,6 +220,14 @@ fn parse_request(fields: &Fields, now: i64) -> ApiResult<Filtered<Filter, Replay
             ));
         }
     };
+    if selection.deleted {
+        let message = "only a replay with `to` (`--to SINK`) sends a deleted tenant's hooks, and \
+                       its quarantined requests are never released";
+        return Err(ApiError::field("deleted", message));
+    }
+
+    // For the count. The replay itself skips the hooks of deleted tenants.
+    let filter = restrict(operator, caller, selection).await?;
     Ok(Filtered { filter, options })
 }
 

@@ -10,7 +10,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{ApiResult, Caller, Context, restrict};
+use super::selection::restrict;
+use super::{ApiResult, Caller, Context};
 use crate::admin::Operator;
 use crate::admin::extract::{LenientQuery, Path, Query};
 use crate::admin::types::{
@@ -35,9 +36,7 @@ pub(super) async fn list_sinks(
     headers: HeaderMap,
     LenientQuery(mut query): LenientQuery<StatusQuery>,
 ) -> ApiResult<Response> {
-    query.tenant = caller
-        .select_tenant(query.tenant, &**operator)?
-        .map(|it| it.name);
+    query.tenant = caller.select_tenant(query.tenant)?;
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept == "text/event-stream") {
         return Ok(status_events(operator.0, caller, headers, query));
@@ -118,9 +117,7 @@ pub(super) async fn list_lanes(
     caller: Caller,
     Query(mut query): Query<LaneQuery>,
 ) -> ApiResult<Json<Lanes>> {
-    query.tenant = caller
-        .select_tenant(query.tenant, &**operator)?
-        .map(|it| it.name);
+    query.tenant = caller.select_tenant(query.tenant)?;
     let mut entries = operator.inspector.lanes(query.sink.as_deref()).await?;
     entries.retain(|lane| {
         query.tenant.as_ref().is_none_or(|it| *it == lane.tenant_id)
@@ -231,7 +228,7 @@ pub(super) async fn list_blocked_keys(
     caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Limit>>,
 ) -> ApiResult<Json<BlockedKeys>> {
-    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?).await?;
     let limit = page_size(request.options.limit);
     let store = operator.store.backend();
     let entries = store.blocked_keys(&filter, limit).await?;

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 
+use super::selection::select_tenant;
 use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{JsonBody, Path, Query, QueryAndDryRun};
 use crate::admin::types::{
@@ -36,7 +37,7 @@ pub(super) async fn list_all_sources(
     caller: Caller,
     Query(request): Query<Filtered<SourceFilter, Paging>>,
 ) -> ApiResult<Json<Page<SourceSummary>>> {
-    let tenant = caller.select_tenant(request.filter.tenant, &**operator)?;
+    let tenant = select_tenant(&operator, &caller, request.filter.tenant).await?;
     let search = request.filter.search.unwrap_or_default().to_lowercase();
     let after = request.options.cursor.as_deref().unwrap_or_default();
     let matches = |id: &str| id > after && id.to_lowercase().contains(&search);

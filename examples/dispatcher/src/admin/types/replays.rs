@@ -6,9 +6,9 @@ use serde_json::json;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-use super::DeliveryFilter;
 use super::requests::resolve_range;
 use super::scalars::{self, Time};
+use super::{DeliveryFilter, Selection};
 use crate::http::error::ApiError;
 use crate::model::{Filter, ReplayKind, ReplayState};
 
@@ -23,6 +23,10 @@ pub(crate) struct RangeFilter {
     pub(crate) id: Option<EnvelopeId>,
     /// The tenant; `default` includes hooks without one.
     pub(crate) tenant: Option<String>,
+    /// Selects the hooks of the deleted tenants that had this name, instead of the current tenant's.
+    #[serde(default, deserialize_with = "scalars::flag")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) deleted: bool,
     /// The only sink to deliver to.
     pub(crate) sink: Option<String>,
     /// The event type.
@@ -43,18 +47,22 @@ impl RangeFilter {
         }
     }
 
-    pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
+    pub(crate) fn resolve(self, now: i64) -> Result<Selection, ApiError> {
         if self.since.is_none() {
             return Err(ApiError::field("since", "required for this kind of replay"));
         }
 
-        Ok(Filter {
+        let filter = Filter {
             source_id: self.source_id,
             id: self.id,
             tenant: self.tenant,
             sink: self.sink,
             event_type: self.event_type,
             ..resolve_range(self.since, self.until, now)?
+        };
+        Ok(Selection {
+            filter,
+            deleted: self.deleted,
         })
     }
 }
@@ -88,7 +96,8 @@ impl PartialSchema for ReplayRequest {
         let mut request = ObjectBuilder::new().description(Some(
             "Requires either `kind` or `to`. `code` and `error_class` apply only to the kind `dlq`, \
              and `event_type` only to `delivered`, `filtered` and `to`. Those three require \
-             `since`; with `to`, an id, tenant, source or event type may replace it.",
+             `since`; with `to`, an id, tenant, source or event type may replace it. \
+             `deleted` requires `to`.",
         ));
         // A later description of a field replaces an earlier one.
         for variant in [

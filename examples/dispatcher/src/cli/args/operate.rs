@@ -332,6 +332,9 @@ pub struct WhichArgs<More: clap::Args = ()> {
     /// Only this tenant
     #[arg(long, value_name = "ID")]
     pub tenant: Option<String>,
+    /// Only the deleted tenants that had the name in --tenant, instead of the current one
+    #[arg(long, requires = "tenant")]
+    pub(crate) deleted: bool,
     /// Only this sink
     #[arg(long, value_name = "NAME")]
     pub sink: Option<String>,
@@ -533,6 +536,9 @@ pub struct QuarantineArgs {
     /// Only this tenant
     #[arg(long, value_name = "ID")]
     pub(crate) tenant: Option<String>,
+    /// Only the deleted tenants that had the name in --tenant, instead of the current one
+    #[arg(long, requires = "tenant")]
+    pub(crate) deleted: bool,
     /// Only requests received at or after this time: RFC 3339, a date, or an age such as 2h
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,

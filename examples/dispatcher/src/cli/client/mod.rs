@@ -207,6 +207,7 @@ impl<More: clap::Args> From<WhichArgs<More>> for DeliveryFilter {
         Self {
             source_id: which.source,
             tenant: which.tenant,
+            deleted: which.deleted,
             sink: which.sink,
             code: which.code,
             since: which.since.map(Time::Text),

@@ -134,6 +134,7 @@ impl From<QuarantineArgs> for QuarantineFilter {
             source_id: which.source,
             id: which.id,
             tenant: which.tenant,
+            deleted: which.deleted,
             since: which.since.map(Time::Text),
             until: which.until.map(Time::Text),
         }

@@ -81,6 +81,7 @@ fn request(mut which: WhichArgs<ReplayArgs>, rate: Option<i64>) -> ReplayRequest
             source_id: which.source,
             id,
             tenant: which.tenant,
+            deleted: which.deleted,
             sink: which.sink,
             event_type: which.more.event_type,
             since: which.since.map(Time::Text),
@@ -166,7 +167,7 @@ fn skipped(replay: &Replay) -> String {
         (Some(sink), _) => {
             format!(
                 "not sent to {sink}, for example because of its filter: {count}; if a deleted tenant's \
-                 name has been reused, its hooks need --id, or --tenant and an --until before the reuse"
+                 name has been reused, its hooks need --id, or --tenant and --deleted"
             )
         }
         (None, ReplayKind::Filtered) => format!("still filtered: {count}, {deleted}"),
@@ -294,9 +295,12 @@ async fn has_nothing_pending(
     replay: &Replay,
     told: &mut HashSet<String>,
 ) -> Result<bool> {
+    // Such a replay may send the hooks of a deleted tenant, which a list by tenant omits.
+    let may_be_of_deleted =
+        replay.to.is_some() && (replay.filter.until.is_some() || replay.filter.id.is_some());
     let filter = HookFilter {
         source_id: replay.filter.source_id.clone(),
-        tenant: replay.filter.tenant.clone(),
+        tenant: replay.filter.tenant.clone().filter(|_| !may_be_of_deleted),
         state: Some(HookState::Waiting),
         ..HookFilter::default()
     };

@@ -36,6 +36,7 @@ pub(super) async fn run(
     let filter = HookFilter {
         source_id: which.source,
         tenant: which.tenant,
+        deleted: which.deleted,
         sink: which.sink,
         code: which.code,
         since: which.since.map(Time::Text),

@@ -184,6 +184,7 @@ fn matches(filter: &Filter, values: &mut Vec<Value>) -> String {
         and(values, "source = ?", filter.source_id.as_deref()),
         and(values, &of_tenant, filter.tenant.as_deref()),
         and(values, "received_at > ?", filter.quarantined_after),
+        and(values, "received_at <= ?", filter.cutoff.map(|it| it.at)),
         and(values, "received_at >= ?", filter.since),
         and(values, "received_at <= ?", filter.until),
     ]

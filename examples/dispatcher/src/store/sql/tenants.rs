@@ -8,7 +8,7 @@
 //!
 //! A tenant's tokens see only its own life in hooks, dead letters, the
 //! quarantine, replays, outages, rejections, charts and claim-check bodies. Tokens for all tenants
-//! see every life.
+//! see every life, but a request that names a tenant selects one (`admin/routes/selection.rs`).
 //!
 //! Hooks that arrive before the name is reused belong to the deleted tenant. Those that are still
 //! pending when it is reused are dead-lettered, which an API write and its dry run report. Only

@@ -19,6 +19,7 @@ mod reload;
 mod removal;
 mod reuse;
 mod secrets;
+mod selections;
 mod sharing;
 mod signatures;
 mod status;

@@ -171,12 +171,12 @@ impl Model {
 
     /// Ends a tenant's generation: a new tenant of that name inherits nothing.
     fn delete_tenant(&mut self, tenant: Tenant, removal: Removal) {
+        self.vacant.insert(tenant);
         self.abandon(&Scope::Tenant(tenant));
         for hook in self.hooks.values_mut().filter(|hook| hook.tenant == tenant) {
             hook.is_ended = true;
             hook.listed_by.clear();
         }
-        self.vacant.insert(tenant);
         if removal == Removal::Erase {
             self.hooks.retain(|_, hook| hook.tenant != tenant);
             self.erased_since_backup.insert(tenant);
