@@ -8,6 +8,8 @@ export const SELECTIONS = [
   typeAndClick,
   replayWhatIsListed,
   replayDeletedTenant,
+  discardAfterReuse,
+  openTakenName,
   countWhatIsLinked,
   enterRanges,
   undoAgeFilter,
@@ -152,6 +154,48 @@ async function replayDeletedTenant({ shop, field, press, visit, inDialog }) {
   await field('Until').fill(minute);
   await press('Count');
   await inDialog('Replaying 2 hooks to refunds');
+}
+
+async function discardAfterReuse({ page, shop, field, link, see, press, confirm, visit, inDialog }) {
+  await shop.addTenant('hooli');
+  await shop.deadLetters('hooli', 3);
+  await shop.api('DELETE', 'tenants/hooli');
+  await shop.api('PUT', 'tenants/hooli/sinks?reuse=true', { sinks: ['orders'] });
+  await shop.deadLetters('hooli', 1);
+
+  await visit('#dead');
+  await press('Discard 4 dead letters to orders');
+  await inDialog('This includes 3 dead letters of a deleted tenant');
+  await page.keyboard.press('Escape');
+
+  await visit('#tenant?tenant=hooli');
+  await link('Show the dead letters').last().click();
+  await press('Discard 1 dead letter to orders');
+  await confirm('Discard 1 dead letter');
+  await see('No dead letters.');
+
+  await page.locator('select[name=deleted]').selectOption('deleted');
+  await press('Discard 3 dead letters to orders');
+  await inDialog(/deleted tenant hooli, sink orders/);
+  await page.keyboard.press('Escape');
+
+  await field('Tenant').fill('');
+  await page.keyboard.press('Enter');
+  await page.waitForURL(/#dead$/);
+}
+
+async function openTakenName({ shop, button, see, visit }) {
+  await shop.api('POST', 'tenants/hooli/sources', { name: 'chat', verify: { type: 'none' }, sinks: ['orders'] });
+  await shop.order(1, 'hooli/chat');
+  await shop.api('DELETE', 'tenants/hooli/sources/chat?deliveries=dead_letter');
+
+  await visit('#tenant?tenant=hooli');
+  await see('still has stored hooks');
+  assert.equal(await button('Add a sink').count(), 0);
+
+  await shop.api('DELETE', 'tenants/hooli');
+  await visit('#tenant?tenant=hooli');
+  await see('was deleted');
 }
 
 async function countWhatIsLinked({ page, shop, link, visit }) {

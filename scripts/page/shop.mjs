@@ -89,7 +89,7 @@ export async function startShop(start, folder, adminPath) {
     const headers = { authorization: `Bearer ${TOKENS.ops}` };
     const response = await fetch(`${server.urls[1]}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, `${method} ${path}: ${response.status}`);
-    return response.json();
+    return response.status === 204 ? null : response.json();
   }
 
   async function until(path, isReached) {
