@@ -250,6 +250,9 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
         Vec::from_iter(hooks.map(|hook| hook["deliveries"][0]["state"] == "waiting"))
     };
 
+    // Without another source, the tenant could not get the deleted one again.
+    host.create_source(with(source.clone(), "name", "second"))
+        .await;
     host.create_source(source.clone()).await;
     host.send("acme/own", "of the predecessor").await;
     for path in ["acme/sources/own", "acme"] {
