@@ -17,8 +17,13 @@ pub(super) type Attributes<'a> = Vec<(&'a str, Cow<'a, str>)>;
 pub(super) const DATA_TYPE: &str = "String";
 
 /// The attributes that yield to the caller's in the message format.
-const OPTIONAL: [&str; 2] = ["ankusa_ordering_key", "ankusa_event_type"];
+const OPTIONAL: [&str; 2] = ["ankusa_ordering_key", EVENT_TYPE];
+const EVENT_TYPE: &str = "ankusa_event_type";
 const TENANT: &str = "ankusa_tenant_id";
+
+/// The attributes that yield last. Consumers route by the event type, and need
+/// the id to tell a raw payload from a message that it resembles.
+const PREFERRED: [&str; 2] = ["ankusa_id", EVENT_TYPE];
 
 const MAX_TRACE_HEADER_BYTES: usize = 256;
 
@@ -71,11 +76,8 @@ pub(super) fn select<'a>(
 
     let taken: usize = added.clone().map(|(name, value)| size(name, value)).sum();
     let room = config.max_message_bytes.saturating_sub(body.len() + taken);
-    while (standard.len() + count > MAX_ATTRIBUTES || is_raw && total_size(&standard) > room)
-        && let Some(last) = standard.iter().rposition(|(name, _)| !is_required(name))
-    {
-        standard.remove(last);
-    }
+    let room = if is_raw { room } else { usize::MAX };
+    make_fit(&mut standard, MAX_ATTRIBUTES - count, room, is_required);
 
     for (name, value) in &standard {
         check_characters(value).map_err(|cause| {
@@ -85,6 +87,38 @@ pub(super) fn select<'a>(
 
     standard.extend(added.map(|(name, value)| (&**name, Cow::Borrowed(&**value))));
     Ok(standard)
+}
+
+/// Omits attributes that are not required, until at most `slots` remain and fit into `room` bytes.
+fn make_fit(
+    standard: &mut Attributes<'_>,
+    slots: usize,
+    room: usize,
+    is_required: impl Fn(&str) -> bool,
+) {
+    let is_kept_longest = |name: &str| is_required(name) || PREFERRED.contains(&name);
+    let exceeds = |kept: &Attributes<'_>| kept.len() > slots || total_size(kept) > room;
+    if !exceeds(standard) {
+        return;
+    }
+
+    // An event type that cannot fit must not displace the others first.
+    let kept_longest = standard.iter().filter(|(name, _)| is_kept_longest(name));
+    let kept_bytes: usize = kept_longest.map(|(name, value)| size(name, value)).sum();
+    if kept_bytes > room {
+        standard.retain(|(name, _)| *name != EVENT_TYPE);
+    }
+
+    while exceeds(standard) {
+        let ordinary = standard
+            .iter()
+            .rposition(|(name, _)| !is_kept_longest(name));
+        let preferred = || standard.iter().rposition(|(name, _)| !is_required(name));
+        let Some(last) = ordinary.or_else(preferred) else {
+            return;
+        };
+        standard.remove(last);
+    }
 }
 
 /// Returns the message's `own` attributes, and the sink's fixed ones that they do not replace.

@@ -379,6 +379,55 @@ async fn our_attributes_yield_to_the_callers_as_far_as_the_format_allows() {
 }
 
 #[tokio::test]
+async fn a_raw_message_keeps_its_event_type_longer_than_any_optional_attribute_but_its_id() {
+    const LIMIT: usize = 1_024;
+    let server = server().await;
+    let limited = |options: &mut SinkOptions| options.max_message_bytes = Some(LIMIT as _);
+    let sender = Sender::new(sink(&server, QUEUE, limited));
+    let long = "t".repeat(256);
+    for (event_type, own, room, expected) in [
+        (
+            Some("paid"),
+            3,
+            1_000,
+            "content_type event_type id message_version source_id",
+        ),
+        (
+            None,
+            3,
+            1_000,
+            "content_type id message_version ordering_key source_id",
+        ),
+        (Some("paid"), 6, 1_000, "event_type id"),
+        (None, 6, 1_000, "id source_id"),
+        // Without its id, a payload that looks like a message would be unwrapped.
+        (Some("paid"), 7, 1_000, "id"),
+        (Some("paid"), 8, 1_000, ""),
+        (Some("paid"), 0, 190, "event_type id"),
+        (None, 0, 190, "id source_id"),
+        // An event type that cannot fit displaces nothing.
+        (Some(&*long), 0, 190, "id source_id"),
+    ] {
+        let hook = HostServices::new().new_envelope("shop", "x".repeat(LIMIT - room));
+        let mut hook = hook.with_tenant("acme");
+        if let Some(event_type) = event_type {
+            hook = hook.with_event_type(event_type);
+        }
+        let add = |it: Outgoing, number| it.attribute(format!("A{number}"), "v");
+        let message = (0..own).fold(Outgoing::from(hook).group("g"), add);
+
+        sender.send(message).await.unwrap();
+
+        let stored = server.messages(QUEUE).unwrap().pop().unwrap();
+        let names = attributes(&stored).into_keys().skip(own);
+        let mut names = Vec::from_iter(names.map(|it| it.trim_start_matches("ankusa_")));
+        names.retain(|it| !["tenant_id", "idempotency_key"].contains(it));
+        names.sort_unstable();
+        assert_eq!(names.join(" "), expected, "{event_type:?} {own} {room}");
+    }
+}
+
+#[tokio::test]
 async fn fixed_attributes_are_on_every_message_and_are_validated_with_the_options() {
     let server = server().await;
     let build = |format, attributes| {
