@@ -1,6 +1,5 @@
 //! AWS partitions, and the SQS endpoints of their regions.
 
-use dispatch_api::plugin::HostServices;
 use url::Url;
 
 /// A group of regions that share accounts and credentials.
@@ -68,21 +67,8 @@ pub(crate) fn has_fips_endpoints(region: &str) -> bool {
 /// Selects one of a region's endpoints.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct EndpointVariant {
-    is_fips: bool,
-    is_dual_stack: bool,
-}
-
-impl EndpointVariant {
-    pub(crate) fn from_environment(services: &HostServices) -> Self {
-        let is_true = |name| {
-            let value = services.env(name);
-            value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-        };
-        Self {
-            is_fips: is_true("AWS_USE_FIPS_ENDPOINT"),
-            is_dual_stack: is_true("AWS_USE_DUALSTACK_ENDPOINT"),
-        }
-    }
+    pub(crate) is_fips: bool,
+    pub(crate) is_dual_stack: bool,
 }
 
 /// The SQS endpoint of a region, or `None` if its domain is unknown.
@@ -103,7 +89,8 @@ pub(crate) fn regional_endpoint(region: &str, variant: EndpointVariant) -> Optio
     if variant.is_fips && !has_fips {
         tracing::warn!(
             region,
-            "AWS_USE_FIPS_ENDPOINT is ignored: SQS has no FIPS endpoint in this region"
+            "AWS_USE_FIPS_ENDPOINT or use_fips_endpoint is ignored: SQS has no FIPS endpoint in \
+             this region"
         );
     }
     let service = match variant.is_fips && has_fips && !is_always_fips {

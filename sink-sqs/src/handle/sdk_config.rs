@@ -37,7 +37,11 @@ impl SqsQueue {
         mut options: QueueOptions,
     ) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let mut services = services_of(config);
+        let variant = EndpointVariant {
+            is_fips: config.use_fips().unwrap_or_default(),
+            is_dual_stack: config.use_dual_stack().unwrap_or_default(),
+        };
+        let mut services = services_of(config, variant);
         match config.credentials_provider() {
             Some(provider) => services = services.with_extension(HostIdentity::new(provider)),
             None if options.access_key_id.is_some() || options.profile.is_some() => {}
@@ -48,10 +52,7 @@ impl SqsQueue {
         options.endpoint = options
             .endpoint
             .or_else(|| endpoint_of(config))
-            .or_else(|| {
-                let variant = EndpointVariant::from_environment(&services);
-                regional_endpoint(options.region.as_deref()?, variant).map(String::from)
-            });
+            .or_else(|| regional_endpoint(options.region.as_deref()?, variant).map(String::from));
 
         problems.into_result(())?;
 
@@ -65,13 +66,14 @@ impl SqsQueue {
     }
 }
 
-/// Replaces the variables that the SDK has already applied, or was told to ignore.
-fn services_of(config: &SdkConfig) -> HostServices {
+/// Replaces the variables that the SDK has already applied, or was told to ignore. Each switch is set,
+/// so that the profile cannot override `config`.
+fn services_of(config: &SdkConfig, variant: EndpointVariant) -> HostServices {
     let config = config.clone();
     HostServices::new().with_environment(move |name| match name {
         "AWS_REGION" | "AWS_DEFAULT_REGION" => config.region().map(ToString::to_string),
-        "AWS_USE_FIPS_ENDPOINT" => config.use_fips().map(|it| it.to_string()),
-        "AWS_USE_DUALSTACK_ENDPOINT" => config.use_dual_stack().map(|it| it.to_string()),
+        "AWS_USE_FIPS_ENDPOINT" => Some(variant.is_fips.to_string()),
+        "AWS_USE_DUALSTACK_ENDPOINT" => Some(variant.is_dual_stack.to_string()),
         "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS" => Some("true".to_owned()),
         _ => std::env::var(name).ok(),
     })

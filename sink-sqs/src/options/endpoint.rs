@@ -8,7 +8,7 @@ use super::configured::{Configured, Setting};
 use super::queue_url::{QueueUrl, aws_region, is_region, origin, parse_endpoint};
 use super::{SinkOptions, http, parsed, present};
 use crate::host_identity::host_region;
-use crate::region::{EndpointVariant, regional_endpoint};
+use crate::region::regional_endpoint;
 
 /// The options that locate a queue.
 pub(super) struct Location<'a> {
@@ -42,8 +42,9 @@ impl<'a> Location<'a> {
     /// 1. The option `endpoint`.
     /// 2. The origin of the queue's URL, if the user gave a URL and not an ARN or a name.
     /// 3. The [setting](Configured) for SQS alone.
-    /// 4. The AWS endpoint of the region, unless a setting for all services names another server.
+    /// 4. The AWS endpoint of the region.
     ///
+    /// The last two fail if an AWS SDK would follow a setting for all services to another server.
     /// The caller must check `problems` even if the result is `Some`.
     pub(super) fn resolve(
         &self,
@@ -73,17 +74,11 @@ impl<'a> Location<'a> {
 
         let endpoint = endpoint
             .or_else(|| written_url.map(QueueUrl::url).map(origin))
-            .or_else(|| regional_endpoint(&region, EndpointVariant::from_environment(services)))
+            .or_else(|| regional_endpoint(&region, configured.variant))
             .ok_or("missing: this region's endpoint is unknown; set it, or use the queue's URL");
         let endpoint = problems.ok_at("endpoint", endpoint)?;
 
-        if let Some(name) = configured.contradicting(&endpoint) {
-            let text = format!(
-                "missing: {name} names another server than AWS, which may or may not be meant for \
-                 SQS: set this option or AWS_ENDPOINT_URL_SQS, or use the queue's URL"
-            );
-            problems.add("endpoint", text);
-        }
+        problems.ok_at("endpoint", configured.check_agrees_with(&endpoint));
         Some(Target {
             endpoint,
             region,
@@ -236,6 +231,8 @@ mod tests {
             [profile own]\nendpoint_url = http://general.test\nservices = local\n\
             [profile other]\nservices = storage\n\
             [profile off]\nendpoint_url = http://general.test\nignore_configured_endpoint_urls = true\n\
+            [profile own-off]\nservices = local\nignore_configured_endpoint_urls = True\n\
+            [profile own-on]\nservices = local\nignore_configured_endpoint_urls = false\n\
             [services local]\nsqs =\n  endpoint_url = http://own.test\n\
             [services storage]\ns3 =\n  endpoint_url = http://s3.test\n";
         const AWS: &str = "sqs.us-east-1.amazonaws.com";
@@ -251,7 +248,29 @@ mod tests {
         for (variables, expected) in [
             (vec![], Ok(AWS)),
             (vec![OWN, GENERAL, profile("own")], Ok("variable.test")),
-            (vec![GENERAL, profile("own")], Ok("own.test")),
+            (vec![profile("own")], Ok("own.test")),
+            (
+                vec![GENERAL, profile("own")],
+                Err("AWS_ENDPOINT_URL and endpoint_url for sqs"),
+            ),
+            (
+                vec![(GENERAL.0, "http://own.test/"), profile("own")],
+                Ok("own.test"),
+            ),
+            (vec![profile("own-off")], Ok(AWS)),
+            (
+                vec![(IGNORE.0, "false"), profile("own-off")],
+                Ok("own.test"),
+            ),
+            (vec![profile("own-on")], Ok("own.test")),
+            (vec![IGNORE, profile("own-on")], Ok(AWS)),
+            (vec![OWN, profile("off")], Ok(AWS)),
+            (
+                vec![OWN, (IGNORE.0, "False"), profile("off")],
+                Ok("variable.test"),
+            ),
+            (vec![GENERAL, profile("off")], Ok(AWS)),
+            (vec![IGNORE, profile("misspelt")], Ok(AWS)),
             (vec![profile("other")], Ok(AWS)),
             (vec![profile("off")], Ok(AWS)),
             (vec![GENERAL, IGNORE], Ok(AWS)),
@@ -302,6 +321,76 @@ mod tests {
             }
             assert_eq!(resolve(Some(&url), None).unwrap(), "url.test", "{what}");
             assert_eq!(resolve(None, Some("http://set.test")).unwrap(), "set.test");
+        }
+    }
+
+    #[cfg(feature = "default-chain")]
+    #[test]
+    fn a_switch_follows_its_variable_and_then_the_profile_which_is_parsed_only_if_needed() {
+        const FIPS: &str = "[default]\nuse_fips_endpoint = true\n[profile other]\n";
+        const DUAL: &str = "[profile other]\nUSE_DUALSTACK_ENDPOINT = True\n";
+        const NO_FIPS: (&str, &str) = ("AWS_USE_FIPS_ENDPOINT", "false");
+        const OWN: (&str, &str) = ("AWS_ENDPOINT_URL_SQS", "http://variable.test");
+        let (ordinary, fips) = (
+            "sqs.us-east-1.amazonaws.com",
+            "sqs-fips.us-east-1.amazonaws.com",
+        );
+        let arn = QueueUrl::parse("arn:aws:sqs:us-east-1:123456789012:hooks").unwrap();
+
+        for (profiles, profile, variable, expected) in [
+            (FIPS, None, None, Some(fips)),
+            (FIPS, None, Some(NO_FIPS), Some(ordinary)),
+            (FIPS, Some("other"), None, Some(ordinary)),
+            (
+                FIPS,
+                None,
+                Some(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")),
+                Some(fips),
+            ),
+            (FIPS, None, Some(OWN), Some("variable.test")),
+            (DUAL, Some("other"), None, Some("sqs.us-east-1.api.aws")),
+            (DUAL, None, None, Some(ordinary)),
+            (
+                "[default]\nuse_fips_endpoint = false",
+                None,
+                Some((NO_FIPS.0, "true")),
+                Some(fips),
+            ),
+            ("[broken\nuse_fips_endpoint = true", None, None, None),
+            (
+                "[broken\nuse_fips_endpoint = true",
+                None,
+                Some(NO_FIPS),
+                Some(ordinary),
+            ),
+            (
+                "[broken\nendpoint_url = http://a.test",
+                None,
+                Some(OWN),
+                Some("variable.test"),
+            ),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, profiles).unwrap();
+            let path = file.path().display().to_string();
+            let services = HostServices::new().with_environment(move |name| match name {
+                "AWS_CONFIG_FILE" => Some(path.clone()),
+                _ => Some(variable.filter(|it| it.0 == name)?.1.to_owned()),
+            });
+            let location = Location {
+                queue_key: "queue",
+                queue: Some(&arn),
+                endpoint: None,
+                region: None,
+                profile,
+            };
+
+            let mut problems = Problems::new();
+            let target = location.resolve(&services, &mut problems);
+
+            let target = problems.into_result(target).ok().flatten();
+            let host = target.as_ref().and_then(|it| it.endpoint.host_str());
+            assert_eq!(host, expected, "{profiles:?} {profile:?} {variable:?}");
         }
     }
 

@@ -119,7 +119,8 @@ fn endpoint_cause(error: &dyn Error) -> Option<String> {
         text.starts_with("Invalid Configuration: ") && text.contains("custom endpoint");
     is_conflict.then(|| {
         format!(
-            "{}: with an STS endpoint, unset AWS_USE_FIPS_ENDPOINT and AWS_USE_DUALSTACK_ENDPOINT",
+            "{}: with an STS endpoint, unset AWS_USE_FIPS_ENDPOINT and AWS_USE_DUALSTACK_ENDPOINT, \
+             and the profile's use_fips_endpoint and use_dualstack_endpoint",
             shown(&text, 100)
         )
     })

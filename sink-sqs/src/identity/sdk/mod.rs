@@ -3,6 +3,8 @@
 mod connector;
 mod errors;
 mod files;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +18,7 @@ use aws_config::identity::IdentityCache;
 use aws_config::meta::region::ProvideRegion;
 use aws_config::profile::{ProfileFileCredentialsProvider, ProfileFileRegionProvider};
 use aws_config::provider_config::ProviderConfig;
-use aws_config::{BehaviorVersion, Region};
+use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::provider::error::CredentialsError;
 use aws_credential_types::provider::{self, ProvideCredentials as _};
 use dispatch_api::SinkError;
@@ -33,7 +35,8 @@ use super::errors::{APPLICATION, StsError};
 use crate::credentials::{AssumeRole, Credentials};
 use crate::host_identity::host_region;
 use crate::http::{Connection, HttpPool};
-use crate::region::{can_issue_credentials, has_fips_endpoints, is_opt_in};
+use crate::options::configured::variant_of;
+use crate::region::{EndpointVariant, can_issue_credentials, has_fips_endpoints, is_opt_in};
 
 /// The STS client is rebuilt after this time, so that a corrected profile takes effect.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
@@ -58,6 +61,8 @@ struct Loader {
     region: StsRegion,
     /// Replaces `region` for the roles of sinks and sources, but not for the host identity.
     region_of_roles: Option<String>,
+    /// The switches that `profile` turns on. The SDK reads only those of the host's profile.
+    variant: EndpointVariant,
     pool: Arc<HttpPool>,
 }
 
@@ -99,12 +104,21 @@ impl Sdk {
 
         let threads = super::shared(services, THREAD, Pool::default);
         let profile = &connection.profile;
-        let key = format!("{profile:?} {region:?} {chosen:?} {}", pool.identity);
+        // A profile that cannot be read fails when its credentials are loaded.
+        let variant = profile
+            .as_ref()
+            .and_then(|it| variant_of(it, services).ok());
+        let variant = variant.unwrap_or_default();
+        let key = format!(
+            "{profile:?} {region:?} {chosen:?} {variant:?} {}",
+            pool.identity
+        );
         services.pool().get_or_try_create(&key, || {
             let loader = Loader {
                 profile: connection.profile.clone(),
                 region,
                 region_of_roles: chosen,
+                variant,
                 pool,
             };
             Ok(Self {
@@ -140,7 +154,8 @@ impl Sdk {
         }
 
         let loader = Arc::clone(&self.loader);
-        let building = async move { Ok(without_logs(loader.sts()).await) };
+        let building = async move { Ok(aws_sdk_sts::Client::new(&loader.sts_config().await)) };
+        let building = without_logs(building);
         let client = self.off_thread(building).await?;
 
         *lock() = Some(StsClient {
@@ -187,17 +202,26 @@ impl Loader {
             .unwrap_or_else(|| Region::new(queue.clone()))
     }
 
+    /// Combines the switches of the sink's profile with the host's, which `host` reads.
+    async fn sts_variant(&self, region: &Region, host: &ProviderConfig) -> EndpointVariant {
+        let own = self.variant;
+        let wants_fips = own.is_fips || use_fips_provider(host).await == Some(true);
+        EndpointVariant {
+            is_fips: wants_fips && has_fips_endpoints(region.as_ref()),
+            is_dual_stack: own.is_dual_stack || use_dual_stack_provider(host).await == Some(true),
+        }
+    }
+
     /// Builds new providers each time, because they cache the profile files.
     async fn run_chain(&self, connector: &Connector) -> provider::Result {
         let region = self.region().await;
         let config = ProviderConfig::without_region()
             .with_region(Some(region.clone()))
             .with_http_client(connector.client());
-        let use_fips = use_fips_provider(&config).await;
-        let use_dual_stack = use_dual_stack_provider(&config).await;
+        let variant = self.sts_variant(&region, &config).await;
         let config = config
-            .with_use_fips(use_fips.filter(|_| has_fips_endpoints(region.as_ref())))
-            .with_use_dual_stack(use_dual_stack);
+            .with_use_fips(Some(variant.is_fips))
+            .with_use_dual_stack(Some(variant.is_dual_stack));
 
         match &self.profile {
             Some(name) => {
@@ -213,21 +237,22 @@ impl Loader {
         }
     }
 
-    async fn sts(&self) -> aws_sdk_sts::Client {
+    async fn sts_config(&self) -> SdkConfig {
         let region = match &self.region_of_roles {
             Some(region) => Region::new(region.clone()),
             None => self.region().await,
         };
-        let mut config = aws_config::defaults(BehaviorVersion::latest());
-        if !has_fips_endpoints(region.as_ref()) {
-            config = config.use_fips(false);
-        }
-        let config = config
+        let host = ProviderConfig::without_region();
+        let variant = self.sts_variant(&region, &host).await;
+
+        let config = aws_config::defaults(BehaviorVersion::latest())
+            .use_fips(variant.is_fips)
+            .use_dual_stack(variant.is_dual_stack)
             .region(region)
             .http_client(Connector::new(&self.pool).client())
             .identity_cache(IdentityCache::no_cache())
             .no_credentials();
-        aws_sdk_sts::Client::new(&config.load().await)
+        config.load().await
     }
 }
 
