@@ -17,7 +17,7 @@ pub(super) fn open(scheme: &ObjectStoreScheme, url: &Url) -> Result<Option<Box<d
     };
     Ok(Some(match scheme {
         ObjectStoreScheme::AmazonS3 => {
-            let builder = s3::Environment::of_process().builder(url);
+            let builder = s3::Environment::of_process().builder(url)?;
             Box::new(builder.with_retry(retry).build()?)
         }
         ObjectStoreScheme::GoogleCloudStorage => {

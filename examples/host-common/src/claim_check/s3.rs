@@ -3,6 +3,7 @@
 //! The region is `AWS_REGION` or `AWS_DEFAULT_REGION`, or else `us-east-1` with a warning. Unless
 //! an endpoint is set, it is derived from the region, `AWS_USE_FIPS_ENDPOINT` and
 //! `AWS_USE_DUALSTACK_ENDPOINT`. `AWS_EC2_METADATA_DISABLED=true` excludes the instance role.
+//! `AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true` cannot be combined with an endpoint.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,12 @@ enum SettingsError {
          AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use a web identity or a container role"
     )]
     NoCredentials,
+    #[error(
+        "{0} names an endpoint for the claim check, but AWS_IGNORE_CONFIGURED_ENDPOINT_URLS is \
+         true: to use AWS, unset the endpoint; to use that server, unset the switch and name the \
+         server only in AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL_STS"
+    )]
+    IgnoredEndpoint(&'static str),
 }
 
 impl From<SettingsError> for Error {
@@ -46,7 +53,9 @@ impl Environment {
         )
     }
 
-    pub(super) fn builder(&self, url: &Url) -> AmazonS3Builder {
+    pub(super) fn builder(&self, url: &Url) -> Result<AmazonS3Builder> {
+        self.check_no_endpoint_is_ignored()?;
+
         let mut builder = AmazonS3Builder::new().with_url(url.as_str());
         for (name, value) in &self.0 {
             if let Ok(key) = name.to_ascii_lowercase().parse() {
@@ -56,10 +65,28 @@ impl Environment {
         if self.is_true("AWS_EC2_METADATA_DISABLED") && uses_instance_role(&builder) {
             builder = builder.with_credentials(Arc::new(NoCredentials));
         }
-        match url.host_str() {
+        Ok(match url.host_str() {
             // An `https://` URL determines its own region and endpoint.
             Some(bucket) if url.scheme() != "https" => self.with_endpoints(builder, bucket),
             _ => builder,
+        })
+    }
+
+    /// An AWS SDK would ignore the endpoint, but the store's existing bodies may be there. Either
+    /// guess could put bodies where their consumers do not look.
+    fn check_no_endpoint_is_ignored(&self) -> Result<(), SettingsError> {
+        if !self.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") {
+            return Ok(());
+        }
+
+        let is_set = |name: &str| self.0.get(name).is_some_and(|it| !it.trim().is_empty());
+        let sts = is_set("AWS_WEB_IDENTITY_TOKEN_FILE").then_some("AWS_ENDPOINT_URL_STS");
+        let mut used = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
+            .into_iter()
+            .chain(sts);
+        match used.find(|name| is_set(name)) {
+            Some(name) => Err(SettingsError::IgnoredEndpoint(name)),
+            None => Ok(()),
         }
     }
 
@@ -206,7 +233,7 @@ mod tests {
     use super::*;
 
     /// Each setting is `NAME=value` without the prefix `AWS_`, or `NAME` for the value `true`.
-    fn builder(settings: &str) -> AmazonS3Builder {
+    fn builder(settings: &str) -> Result<AmazonS3Builder> {
         let variables = settings.split_whitespace().map(|setting| {
             let (name, value) = setting.split_once('=').unwrap_or((setting, "true"));
             (format!("AWS_{name}"), value.to_owned())
@@ -254,12 +281,39 @@ mod tests {
                 "b.test",
             ),
         ] {
-            let builder = builder(settings);
+            let builder = builder(settings).unwrap();
             for (key, host) in [(Key::Endpoint, s3), (Key::StsEndpoint, sts)] {
                 assert_eq!(
                     builder.get_config_value(&key),
                     Some(format!("https://{host}"))
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn an_endpoint_that_would_be_used_is_rejected_if_endpoints_are_to_be_ignored() {
+        for (ignores, others, rejected) in [
+            ("true", "", None),
+            ("True", "ENDPOINT_URL=https://canary", Some("URL")),
+            ("false", "ENDPOINT_URL=https://canary", None),
+            ("true", "ENDPOINT_URL_S3=https://canary", Some("URL_S3")),
+            ("true", "ENDPOINT_URL_SQS=https://canary", None),
+            ("true", "ENDPOINT_URL_STS=https://canary", None),
+            (
+                "true",
+                "ENDPOINT_URL_STS=https://canary WEB_IDENTITY_TOKEN_FILE=a",
+                Some("URL_STS"),
+            ),
+        ] {
+            let settings = format!("IGNORE_CONFIGURED_ENDPOINT_URLS={ignores} {others}");
+
+            let error = builder(&settings).err().map(|it| it.to_string());
+
+            assert_eq!(error.is_some(), rejected.is_some(), "{settings}");
+            if let Some((error, name)) = error.zip(rejected) {
+                assert!(error.contains(&format!("AWS_ENDPOINT_{name} ")), "{error}");
+                assert!(!error.contains("canary"), "{error}");
             }
         }
     }
@@ -272,7 +326,7 @@ mod tests {
         let credential = async |keys: &str| {
             let settings =
                 format!("EC2_METADATA_DISABLED METADATA_ENDPOINT=http://{address} {keys}");
-            let store = builder(&settings).build().unwrap();
+            let store = builder(&settings).unwrap().build().unwrap();
             store.credentials().get_credential().await
         };
         let error = credential("").await.unwrap_err().to_string();
