@@ -33,6 +33,12 @@
 //! A session plans its statements again after every three seconds of work, because a plan that was
 //! made for a nearly empty table may scan the whole table. That interval is multiplied by the
 //! number of partitions that `hooks` had when the node started.
+//!
+//! # Settings
+//!
+//! Two settings of a session are derived from the server's. A reload of the server does not reach a
+//! value that a session has set, so the pool derives them again, at most once a second, when it
+//! lends the session.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -40,6 +46,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use deadpool_postgres::ClientWrapper;
+use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,12 +61,13 @@ mod watch;
 /// A firewall may have dropped a connection that has been idle for longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a session can be lent without following a reload of the server.
+const SETTINGS_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Applied after connecting, because poolers reject or drop startup options.
 ///
 /// The queries rely on read committed. The timeouts release the locks of a node that has stopped.
-/// Every query finds a few rows by an index, however many the planner expects. Unless the operator
-/// has chosen a compression method, bodies get LZ4, which is several times as fast as the default.
+/// Every query finds a few rows by an index, however many the planner expects.
 const NODE_SETTINGS: &str = "
     SET search_path = dispatch;
     SET default_transaction_isolation = 'read committed';
@@ -72,14 +80,20 @@ const NODE_SETTINGS: &str = "
     SET plan_cache_mode = force_generic_plan;
     SET enable_hashjoin = off;
     SET enable_mergejoin = off;
-    SET enable_seqscan = off;
+    SET enable_seqscan = off";
+
+/// Unless the operator has chosen a compression method, bodies get LZ4, which is several times as
+/// fast as the default.
+const FAST_COMPRESSION: &str = "
+    RESET default_toast_compression;
     SELECT set_config(name, 'lz4', false) FROM pg_settings
     WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY(enumvals)";
 
 /// A commit must survive a crash of the server, whatever the application has made the default. Every
 /// other value waits for the local disk. Setting it again keeps a reload of the server from turning
-/// it off.
+/// it off. Both statements form one transaction, so a failure leaves the previous value.
 pub(crate) const DURABLE_COMMITS: &str = "
+    RESET synchronous_commit;
     SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false)";
 
 #[derive(Debug)]
@@ -126,6 +140,28 @@ struct Session {
     used: Instant,
     /// How long it has been lent since it discarded its plans.
     plans_used_for: Duration,
+    /// When it last derived its settings from the server's.
+    settings_derived: Instant,
+}
+
+impl Session {
+    /// Derives the settings again if they are old, ahead of the caller's statements.
+    ///
+    /// The first poll sends the request, and the server runs requests in order, so this costs no
+    /// round trip. The caller's own statement detects a connection that is broken or hangs.
+    fn follow_reloads(&mut self) {
+        if self.settings_derived.elapsed() >= SETTINGS_LIFETIME {
+            self.settings_derived = Instant::now();
+            let _ = self
+                .client
+                .batch_execute(&derived_settings())
+                .now_or_never();
+        }
+    }
+}
+
+fn derived_settings() -> String {
+    format!("{FAST_COMPRESSION}; {DURABLE_COMMITS}")
 }
 
 impl Pool {
@@ -171,7 +207,8 @@ impl Pool {
         let wait = async {
             let _turn = shared.queue.lock().await;
             loop {
-                if let Some(session) = shared.lend(asked)? {
+                if let Some(mut session) = shared.lend(asked)? {
+                    session.follow_reloads();
                     return Ok(Connection {
                         session: Some(session),
                         pool: shared,
@@ -294,7 +331,12 @@ impl Shared {
         let task = tokio::spawn(async { drop(connection.await) });
         let (client, key) = (ClientWrapper::new(client, task), new_key());
 
-        let setup = format!("{}; {NODE_SETTINGS}; {DURABLE_COMMITS}", self.identify(key));
+        let settings_derived = Instant::now();
+        let setup = format!(
+            "{}; {NODE_SETTINGS}; {}",
+            self.identify(key),
+            derived_settings()
+        );
         // A pooler accepts any number of clients, and makes them wait here.
         let Ok(response) = timeout(TIMEOUT, client.batch_execute(&setup)).await else {
             self.abandon(&mut self.state(), key);
@@ -309,6 +351,7 @@ impl Shared {
             began: now,
             used: now,
             plans_used_for: Duration::ZERO,
+            settings_derived,
         })
     }
 

@@ -5,6 +5,7 @@ mod crashes;
 mod event_ids;
 mod orders;
 mod rates;
+mod reloads;
 
 use std::collections::HashMap;
 use std::sync::Arc;
