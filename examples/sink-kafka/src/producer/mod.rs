@@ -30,6 +30,7 @@
 
 mod backlog;
 mod client;
+mod fan_out;
 mod headers;
 mod native;
 mod record;

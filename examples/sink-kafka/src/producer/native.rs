@@ -11,8 +11,10 @@ use rdkafka::producer::{
     BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig, ThreadedProducer,
 };
 use rdkafka::{ClientConfig, ClientContext, Message as _};
+use tokio::sync::Semaphore;
 
 use super::client::{Found, NativeResult, ProducerClient, Rejected, Ticket};
+use super::fan_out::all_concurrently;
 use super::record::Record;
 use crate::client::{Client, HandshakeErrors};
 use crate::errors;
@@ -20,6 +22,9 @@ use crate::errors;
 /// The offset with which a broker responds to a batch that it already has. librdkafka counts up
 /// from it, so the batch's further records get wrong offsets. Current brokers send the real ones.
 const DUPLICATE_OFFSET: i64 = -1;
+
+/// Limits the threads that all checks together start to query leaders.
+static SPARE_THREADS: Semaphore = Semaphore::const_new(256);
 
 pub(super) type NativeTicket = Ticket<NativeProducer>;
 
@@ -67,7 +72,8 @@ impl NativeProducer {
         Ok(Found::new(&leaders, metadata.brokers().len()))
     }
 
-    /// Asks each leader of the topic for the offsets of one partition, and blocks until they respond.
+    /// Queries each leader of the topic for the offsets of one partition, and blocks until they
+    /// respond. A producer can query only one partition per call, so the calls run concurrently.
     pub(super) fn reaches_leaders(&self, topic: &str, deadline: Instant) -> bool {
         let client = self.client.client();
         #[expect(clippy::disallowed_methods, reason = "librdkafka waits in real time")]
@@ -80,7 +86,7 @@ impl NativeProducer {
         let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
         let led = partitions.filter(|it| it.leader() >= 0);
         let by_leader = BTreeMap::from_iter(led.map(|it| (it.leader(), it.id())));
-        by_leader.into_values().all(|partition| {
+        all_concurrently(by_leader.into_values(), &SPARE_THREADS, |partition| {
             let offsets = client.fetch_watermarks(topic, partition, remaining());
             // A broker's error, such as that of a former leader, is a response too.
             let code = offsets.err().and_then(|it| it.rdkafka_error_code());
