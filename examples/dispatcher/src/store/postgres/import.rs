@@ -195,6 +195,9 @@ impl Import {
                 &[&UNFINISHED_RESTORE],
             )
             .await?;
+
+        // The server may have been reloaded since the import began.
+        self.0.batch_execute(DURABLE_COMMITS).await?;
         Ok(self.0.batch_execute("COMMIT").await?)
     }
 }
