@@ -10,6 +10,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use crate::routes::SinkRef;
+
 /// The estimated size of a hook without its body.
 const HOOK_BYTES: usize = 1_024;
 
@@ -75,12 +77,12 @@ impl Load {
 pub(super) struct Budget {
     max: Load,
     held: Load,
-    sinks: HashMap<Arc<str>, Load>,
+    sinks: HashMap<SinkRef, Load>,
     /// For each sink whose share is exhausted, the tenants that have been served and must wait for
     /// the others.
-    served: HashMap<Arc<str>, HashSet<Arc<str>>>,
+    served: HashMap<SinkRef, HashSet<Arc<str>>>,
     /// The sink and tenant of each delivery that the current claim has added.
-    serving: Vec<(Arc<str>, Arc<str>)>,
+    serving: Vec<(SinkRef, Arc<str>)>,
 }
 
 impl Budget {
@@ -102,18 +104,18 @@ impl Budget {
         self.sinks.clear();
     }
 
-    pub(super) fn hold(&mut self, sink: &Arc<str>, load: Load) {
+    pub(super) fn hold(&mut self, sink: &SinkRef, load: Load) {
         self.held.add(load);
-        self.sinks.entry(Arc::clone(sink)).or_default().add(load);
+        self.sinks.entry(sink.clone()).or_default().add(load);
     }
 
     /// Counts a newly claimed delivery, and records that its lane has been served.
-    pub(super) fn take(&mut self, sink: &Arc<str>, tenant: &Arc<str>, load: Load) {
+    pub(super) fn take(&mut self, sink: &SinkRef, tenant: &Arc<str>, load: Load) {
         self.hold(sink, load);
-        self.serving.push((Arc::clone(sink), Arc::clone(tenant)));
+        self.serving.push((sink.clone(), Arc::clone(tenant)));
     }
 
-    pub(super) fn room(&self, sink: &str, tenant: &str) -> Load {
+    pub(super) fn room(&self, sink: &SinkRef, tenant: &str) -> Load {
         let served = self.served.get(sink);
         match served.is_some_and(|served| served.contains(tenant)) {
             true => Load::default(),
@@ -121,7 +123,7 @@ impl Budget {
         }
     }
 
-    fn room_at(&self, sink: &str) -> Load {
+    fn room_at(&self, sink: &SinkRef) -> Load {
         let held_by_sink = self.sinks.get(sink).copied().unwrap_or_default();
         Load::room(self.max, self.held, held_by_sink)
     }

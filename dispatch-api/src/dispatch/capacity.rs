@@ -8,13 +8,15 @@
 //! backlog. The budgets cannot take that back, so the last quarter of the capacity is a *reserve*
 //! for lanes that hold little, whatever their class is.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::awaited::AwaitedLanes;
 use super::budget::{Budget, Load};
 use super::scheduler::{Class, End, PREFETCH, Window, Windows};
 use super::settings::DispatchSettings;
-use crate::routes::RouteSnapshot;
+use crate::routes::{RouteSnapshot, SinkRef};
 
 /// The maximum number of claimed deliveries per sink and tenant.
 const MAX_TENANT_DELIVERIES: usize = 1_024;
@@ -49,15 +51,27 @@ const SHARES: [(&[Class], usize); 3] = [
 pub(super) struct Capacity {
     max: Load,
     held: Load,
-    sinks: HashMap<Arc<str>, SinkLoad>,
+    sinks: HashMap<SinkRef, SinkLoad>,
     /// One budget for each entry of [`SHARES`].
     budgets: [Budget; SHARES.len()],
     /// The routes of the current claim. This is `None` outside a dispatcher, where each sink gets
     /// [`PREFETCH`] deliveries in total.
     routes: Option<Arc<RouteSnapshot>>,
-    windows: HashMap<Arc<str>, Windows>,
+    windows: HashMap<SinkRef, Windows>,
     has_filled_window: bool,
-    is_paused: bool,
+    stops: Stops,
+    pub(super) awaited: AwaitedLanes,
+    /// Whether the outbox moves backlogs itself, and so hands out only deliveries that belong at
+    /// their sink.
+    pub(super) moves_backlogs: bool,
+}
+
+/// The sinks for which the host wants nothing claimed.
+#[derive(Debug, Default)]
+pub(super) struct Stops {
+    pub(super) is_paused: bool,
+    /// The names of the held sinks.
+    pub(super) held: Vec<Arc<str>>,
 }
 
 #[derive(Debug, Default)]
@@ -87,10 +101,10 @@ impl Capacity {
     pub(super) fn begin_claim(
         &mut self,
         routes: Arc<RouteSnapshot>,
-        windows: HashMap<Arc<str>, Windows>,
-        is_paused: bool,
+        windows: HashMap<SinkRef, Windows>,
+        stops: Stops,
     ) {
-        self.is_paused = is_paused;
+        self.stops = stops;
         self.routes = Some(routes);
         self.windows = windows;
         self.has_filled_window = false;
@@ -138,8 +152,9 @@ impl Capacity {
                 counted.add(sink.held);
                 let mut lanes = sink.tenants.iter();
                 is_near(counted, self.max)
-                    || lanes
-                        .any(|(tenant, held)| is_near(*held, lane_limit) && has_ended(name, tenant))
+                    || lanes.any(|(tenant, held)| {
+                        is_near(*held, lane_limit) && has_ended(&name.stored, tenant)
+                    })
             })
     }
 
@@ -147,14 +162,37 @@ impl Capacity {
         self.routes.as_ref()
     }
 
-    fn held_at(&self, sink: &str) -> Load {
+    /// Returns the sink that gets the deliveries which an outbox stores under this name and tenant.
+    pub(super) fn sink(&self, stored: &str, tenant: &str) -> Cow<'_, SinkRef> {
+        let entry = self
+            .routes
+            .as_ref()
+            .and_then(|it| match self.moves_backlogs {
+                true => it.named(stored, tenant),
+                false => it.reached(stored, tenant),
+            });
+        match entry {
+            Some(entry) => Cow::Borrowed(&entry.sink.id),
+            None => Cow::Owned(SinkRef::unrouted(stored.into())),
+        }
+    }
+
+    /// Returns the sink that has this stored name for all tenants, or else an unrouted one.
+    pub(super) fn only_sink(&self, stored: &str) -> Cow<'_, SinkRef> {
+        match self.routes.as_ref().and_then(|it| it.only(stored)) {
+            Some(entry) => Cow::Borrowed(&entry.sink.id),
+            None => Cow::Owned(SinkRef::unrouted(stored.into())),
+        }
+    }
+
+    fn held_at(&self, sink: &SinkRef) -> Load {
         self.sinks
             .get(sink)
             .map(|sink| sink.held)
             .unwrap_or_default()
     }
 
-    fn held_by(&self, sink: &str, tenant: &str) -> Load {
+    fn held_by(&self, sink: &SinkRef, tenant: &str) -> Load {
         let held = self
             .sinks
             .get(sink)
@@ -170,7 +208,7 @@ impl Capacity {
     }
 
     /// Returns the part of the shared capacity that is open to a lane that holds `lane`.
-    fn shared_room(&self, sink: &str, lane: Load) -> Load {
+    fn shared_room(&self, sink: &SinkRef, lane: Load) -> Load {
         let at_sink = self.held_at(sink);
         let room = Load::room(self.max, self.held, at_sink);
         let measure = |amount: fn(Load) -> usize| {
@@ -194,7 +232,7 @@ impl Capacity {
     }
 
     /// Returns what the memory limits still let a lane claim.
-    fn room(&self, sink: &str, tenant: &str) -> Load {
+    fn room(&self, sink: &SinkRef, tenant: &str) -> Load {
         let (held, mut own) = (self.held_by(sink, tenant), self.lane_limit());
         if self.window(sink, tenant).is_raised {
             let room = Load::room(self.max, self.held, self.held_at(sink)).deliveries;
@@ -207,37 +245,49 @@ impl Capacity {
 
     /// Returns how many more deliveries may be claimed for a sink. The reserve is offered one share
     /// at a time, so that an outbox cannot exhaust it by reading several lanes at once.
-    pub(super) fn left_at(&self, sink: &str) -> usize {
+    pub(super) fn left_at(&self, sink: &SinkRef) -> usize {
         let mut room = self.shared_room(sink, Load::default());
         if self.routes.is_none() {
             let left = PREFETCH.saturating_sub(self.held_at(sink).deliveries);
             room.deliveries = room.deliveries.min(left);
         }
 
-        let is_closed = self
-            .windows
-            .get(sink)
-            .is_some_and(|windows| windows.default.size == 0);
-        let profile = self.routes.as_ref().and_then(|routes| routes.profile(sink));
-        if profile.is_some_and(|profile| self.is_paused || is_closed || !profile.is_available) {
-            return 0;
+        match self.is_closed(sink) {
+            true => 0,
+            false => room.fitting(),
         }
-        room.fitting()
     }
 
-    fn window(&self, sink: &str, tenant: &str) -> Window {
+    fn is_closed(&self, sink: &SinkRef) -> bool {
+        let Some(routes) = &self.routes else {
+            return false;
+        };
+        let is_held = |name: &Arc<str>| *name == sink.name || *name == sink.stored;
+        if self.stops.held.iter().any(is_held) && routes.has_sink(&sink.stored) {
+            return true;
+        }
+
+        let windows = self.windows.get(sink);
+        routes.entry(sink).is_some_and(|entry| {
+            self.stops.is_paused
+                || !entry.profile.is_available
+                || windows.is_some_and(|windows| windows.default.size == 0)
+        })
+    }
+
+    fn window(&self, sink: &SinkRef, tenant: &str) -> Window {
         let windows = self.windows.get(sink);
         windows.map_or(Window::of(PREFETCH), |windows| windows.of(tenant))
     }
 
     /// Returns the end of the lane's backlog from which the outbox should claim.
-    pub(super) fn end(&self, sink: &str, tenant: &str) -> End {
+    pub(super) fn end(&self, sink: &SinkRef, tenant: &str) -> End {
         self.window(sink, tenant).end
     }
 
     /// Returns the capacity that the lane shares with other slow, failing or probing lanes. Returns
     /// `None` for a fast lane that is not probing.
-    pub(super) fn restricted_room(&self, sink: &str, tenant: &str) -> Option<Load> {
+    pub(super) fn restricted_room(&self, sink: &SinkRef, tenant: &str) -> Option<Load> {
         let windows = self.windows.get(sink)?;
         let window = windows.of(tenant);
         let probes = windows.probes_left(window).map(|deliveries| Load {
@@ -248,7 +298,7 @@ impl Capacity {
         rooms.chain(probes).reduce(Load::min)
     }
 
-    pub(super) fn left(&self, sink: &str, tenant: Option<&str>) -> usize {
+    pub(super) fn left(&self, sink: &SinkRef, tenant: Option<&str>) -> usize {
         let at_sink = self.left_at(sink);
         if at_sink == 0 {
             return 0;
@@ -258,15 +308,18 @@ impl Capacity {
         let is_suspended = self
             .routes
             .as_ref()
-            .is_some_and(|routes| routes.is_suspended(sink, tenant));
+            .is_some_and(|routes| routes.is_suspended(&sink.stored, tenant));
         if is_suspended {
             return 0;
         }
 
         let left = at_sink.min(self.room(sink, tenant).fitting());
         // Deliveries without a route are only moved or dead-lettered, and need no window.
-        if !self.is_routed(sink) {
-            return left;
+        if !sink.is_routed() {
+            return match self.awaited.contains(&sink.stored, tenant) {
+                true => 0,
+                false => left,
+            };
         }
 
         let window = self.window(sink, tenant);
@@ -276,16 +329,16 @@ impl Capacity {
     }
 
     /// Returns the total size of the bodies that the lane may claim before [`Capacity::left`] is 0.
-    pub(super) fn bytes_left(&self, sink: &str, tenant: &str) -> usize {
+    pub(super) fn bytes_left(&self, sink: &SinkRef, tenant: &str) -> usize {
         self.room(sink, tenant).bytes
     }
 
     /// Counts a claimed delivery with a body of this size.
-    pub(super) fn take(&mut self, sink: &Arc<str>, tenant: Option<&str>, body: usize) {
+    pub(super) fn take(&mut self, sink: &SinkRef, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), Arc::from(tenant.unwrap_or_default()));
         let windows = self
             .windows
-            .entry(Arc::clone(sink))
+            .entry(sink.clone())
             .or_insert_with(|| Windows::uniform(PREFETCH));
         let window = windows.take(&tenant);
         self.has_filled_window |= window.size == 0;
@@ -294,13 +347,13 @@ impl Capacity {
         }
 
         self.held.add(load);
-        let sink = self.sinks.entry(Arc::clone(sink)).or_default();
+        let sink = self.sinks.entry(sink.clone()).or_default();
         sink.held.add(load);
         sink.tenants.entry(tenant).or_default().add(load);
     }
 
     /// Frees the capacity of a settled delivery with a body of this size.
-    pub(super) fn release(&mut self, name: &str, tenant: Option<&str>, body: usize) {
+    pub(super) fn release(&mut self, name: &SinkRef, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), tenant.unwrap_or_default());
         self.held.subtract(load);
         let Some(sink) = self.sinks.get_mut(name) else {
@@ -323,26 +376,20 @@ impl Capacity {
         self.held.deliveries
     }
 
-    /// The sinks that have claimed deliveries and no route.
-    pub(super) fn unrouted_sinks(&self) -> impl Iterator<Item = &str> {
-        self.sinks
-            .keys()
-            .map(|sink| &**sink)
-            .filter(|sink| !self.is_routed(sink))
+    /// The sink and tenant of each lane that has claimed deliveries, although the routes no longer
+    /// lead there.
+    pub(super) fn stray_lanes(&self) -> impl Iterator<Item = (&SinkRef, &Arc<str>)> {
+        let sinks = self.sinks.iter();
+        let lanes = sinks.flat_map(|(sink, load)| load.tenants.keys().map(move |it| (sink, it)));
+        lanes.filter(|(sink, tenant)| {
+            !sink.is_routed() || *self.sink(&sink.stored, tenant) != **sink
+        })
     }
 
-    /// The tenants that have claimed deliveries at a sink.
-    pub(super) fn tenants_at(&self, sink: &str) -> impl Iterator<Item = &Arc<str>> {
-        self.sinks
-            .get(sink)
-            .into_iter()
-            .flat_map(|sink| sink.tenants.keys())
-    }
-
-    pub(super) fn is_routed(&self, sink: &str) -> bool {
+    pub(super) fn is_routed(&self, stored: &str) -> bool {
         self.routes
             .as_ref()
-            .is_some_and(|routes| routes.has_sink(sink))
+            .is_some_and(|routes| routes.has_sink(stored))
     }
 }
 
@@ -360,11 +407,11 @@ mod tests {
 
     #[test]
     fn each_class_leaves_claims_to_the_quicker_ones() {
-        let (mut capacity, sink) = (usual(), "main".into());
+        let (mut capacity, sink) = (usual(), SinkRef::unrouted("main".into()));
         let mut fill = |class| {
             let mut windows = Windows::uniform(PREFETCH);
             windows.default.class = class;
-            capacity.windows.insert(Arc::clone(&sink), windows);
+            capacity.windows.insert(sink.clone(), windows);
             for tenant in (0..4_096).map(|number| format!("{class:?}-{number}")) {
                 if capacity.restricted_room(&sink, &tenant).unwrap().fitting() > 0 {
                     capacity.take(&sink, Some(&tenant), 0);
@@ -382,16 +429,18 @@ mod tests {
         let mut capacity = usual();
         let [(_, failing), (_, slow), _] = SHARES;
         capacity.held.deliveries = capacity.max.deliveries * (failing + slow) / 8;
-        assert_eq!(capacity.room("healthy", "").deliveries, 256);
+        let healthy = SinkRef::unrouted("healthy".into());
+        assert_eq!(capacity.room(&healthy, "").deliveries, 256);
     }
 
     #[test]
     fn the_reserve_stays_within_the_limits_of_the_sink_and_the_node() {
         let mut capacity = usual();
-        let mebibytes = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|sink| {
+        let mebibytes = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| {
+            let sink = &SinkRef::unrouted(name.into());
             for tenant in (0..200).map(|number| number.to_string()) {
                 while capacity.room(sink, &tenant).fitting() > 0 {
-                    capacity.take(&sink.into(), Some(&tenant), 1_023 << 10);
+                    capacity.take(sink, Some(&tenant), 1_023 << 10);
                 }
             }
             capacity.held_at(sink).bytes >> 20

@@ -41,11 +41,15 @@ use crate::support::stop::Stop;
 ///   your own, it delays all hooks of its tenant at that sink. Only hooks that were in the same
 ///   batch, or started together with it, can overtake it, and
 ///   [strict order](crate::routes::DeliveryOptions::ordered) prevents that too.
-/// - If your own outbox enforces strict order, that order survives a swap only if the new sink has
-///   the old one's name.
+/// - If your own outbox enforces strict order, a hook that waits for a retry during a swap can be
+///   overtaken, unless the new sink has the old one's name in
+///   [`Routed::sinks`](crate::routes::Routed::sinks).
 /// - Sinks can be replaced while the dispatcher runs. A delivery whose sink is no longer on its
 ///   route moves to the sinks that replaced it. After [`TenantRoutes::drain`], all deliveries wait
 ///   for new routes.
+/// - A delivery never moves to a shared sink because its tenant is missing from the routes. It
+///   [waits](DispatchSettings::route_patience) for the tenant, and is then dead-lettered.
+/// - Order, limits and circuit breakers belong to a sink. Different sinks with one name share none.
 ///
 /// # When failures delay healthy hooks
 ///

@@ -13,16 +13,17 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempt::Environment;
+use super::capacity::Stops;
 use super::executor::Executor;
 use super::handover::Handover;
-use super::outbox::{Claim, End, Ended, Outbox, OutboxError, Recall};
+use super::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Recall};
 use super::report::{OpenBreaker, RateShares, SinkReport};
 use super::run::Run;
 use super::scheduler::{DestinationId, Windows};
 use crate::contract::drain::DrainReport;
 use crate::contract::error::ErrorChain;
 use crate::contract::guarantees::Ordering;
-use crate::routes::{DeliveryOptions, RouteSnapshot, TenantRoutes, telemetry};
+use crate::routes::{Entry, RouteSnapshot, SinkRef, TenantRoutes, telemetry};
 use crate::support::rate_limited_log::RateLimitedLog;
 
 /// The backoff after a failed call to the outbox. It doubles up to the maximum.
@@ -69,6 +70,8 @@ pub(super) struct Driver<'a, O: Outbox> {
     holds: watch::Receiver<Vec<Arc<str>>>,
     paused: watch::Receiver<bool>,
     handover: Handover,
+    /// When a lane that waits for its sink must be claimed again.
+    next_expiry: Option<Instant>,
     /// The end of the lease when it was last read.
     leased_until: Option<Instant>,
     /// Whether another round must follow at once, because something has changed that the current
@@ -102,6 +105,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             holds: controls.holds.subscribe(),
             paused: controls.paused.subscribe(),
             handover: Handover::default(),
+            next_expiry: None,
             leased_until: None,
             needs_round: false,
             settled_at: Instant::now(),
@@ -110,6 +114,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         };
 
         driver.claim.run = Some(Run::new());
+        driver.claim.live_routes = Arc::downgrade(routes);
         telemetry::start();
         driver.load_routes();
         driver.apply_requests();
@@ -202,34 +207,32 @@ impl<'a, O: Outbox> Driver<'a, O> {
         self.observe();
 
         for sink in claim.paused.difference(&paused_before) {
-            self.executor.scheduler.recall(Some(sink), None);
+            let name = self.snapshot.name_of(sink);
+            self.executor.scheduler.recall(Some(name), None);
         }
         for Recall { sink, tenant } in claim.recalls.drain(..) {
-            self.executor
-                .scheduler
-                .recall(sink.as_ref(), tenant.as_deref());
+            let name = sink.as_ref().map(|sink| self.snapshot.name_of(sink));
+            self.executor.scheduler.recall(name, tenant.as_deref());
         }
 
         // The routes may have been swapped while the outbox was claiming.
         let is_current = Arc::ptr_eq(&self.snapshot, &self.claimed_with);
         for due in claim.take_due() {
-            let sink = Arc::clone(&due.sink);
-            if !is_current && self.snapshot.profile(&sink) != self.claimed_with.profile(&sink) {
+            let sink = due.claimed_for.clone();
+            if !is_current && self.has_changed(&due) {
                 // The delivery was claimed under sink options that no longer apply.
                 self.executor.release(due);
-            } else if self.executor.accept(due, &self.snapshot, &claim) == Some(Ordering::None) {
-                claim.unordered.insert(sink);
-            } else {
+            } else if self.executor.accept(due, &self.snapshot, &mut claim) != Some(Ordering::None)
+            {
                 claim.assume_ordered(&sink);
+            } else if sink.is_routed() {
+                claim.unordered.insert(sink);
             }
         }
+        self.next_expiry = claim.capacity.awaited.next_end();
 
-        // If other dispatchers share the outbox, a backlog moves only after `route_patience`. That
-        // can take minutes, which is too long to hold back a new sink, so the handover is
-        // cancelled.
-        let moves_late = claim.has_peers && !self.environment.settings.route_patience.is_zero();
-        if claim.moves_backlogs || moves_late {
-            self.needs_round |= self.handover.cancel();
+        if claim.capacity.moves_backlogs {
+            self.needs_round |= self.handover.leave_to_outbox();
         }
         self.needs_round |= is_current && self.handover.claimed(&claim.capacity, result.is_err());
         self.needs_round |= claim.capacity.end_claim();
@@ -240,56 +243,68 @@ impl<'a, O: Outbox> Driver<'a, O> {
         result
     }
 
+    /// Whether a swap has changed the sink of a delivery since its claim was prepared.
+    fn has_changed(&self, due: &DueDelivery<O::Key>) -> bool {
+        let tenant = due.envelope.tenant_id().unwrap_or_default();
+        let [old, new] = [&self.claimed_with, &self.snapshot].map(|routes| {
+            let entry = routes.named(&due.sink, tenant);
+            entry.map(|entry| (&entry.sink.id, &entry.profile))
+        });
+        old != new
+    }
+
     fn prepare_claim(&mut self) {
-        let Self {
-            claim,
-            snapshot,
-            claimed_with,
-            ..
-        } = self;
-        if !Arc::ptr_eq(snapshot, claimed_with) {
-            for sink in snapshot.changed_sinks(claimed_with) {
-                let profile = snapshot.profile(&sink);
-                claim.assume_ordered(&sink);
-                if profile.is_some_and(|profile| profile.is_unordered) {
-                    claim.unordered.insert(Arc::clone(&sink));
-                }
-                match profile.filter(|profile| profile.options.ordered) {
-                    Some(strict) => claim
-                        .strict
-                        .insert(sink, DeliveryOptions::clone(&strict.options)),
-                    None => claim.strict.remove(&sink),
-                };
-            }
-            if !claim.moves_backlogs {
-                let has_left =
-                    |sink: &str, tenant: &str| snapshot.has_vacated(claimed_with, sink, tenant);
-                self.executor.scheduler.vacate(has_left);
-            }
-            *claimed_with = Arc::clone(snapshot);
+        if !Arc::ptr_eq(&self.snapshot, &self.claimed_with) {
+            self.update_claim();
+        }
+
+        let (claim, now) = (&mut self.claim, Instant::now());
+        claim.capacity.awaited.expire(now);
+        if claim.capacity.moves_backlogs {
+            self.handover.leave_to_outbox();
         }
 
         let scheduler = &mut self.executor.scheduler;
-        let mut windows = scheduler.windows(claim.capacity.is_scarce(), Instant::now());
-        if !claim.moves_backlogs {
-            self.handover.close_windows(&mut windows);
-        }
-        for sink in &*self.holds.borrow() {
-            windows.insert(Arc::clone(sink), Windows::uniform(0));
-        }
+        let mut windows = scheduler.windows(claim.capacity.is_scarce(), now);
+        self.handover.close_windows(&mut windows);
         if !self.outbox.supports_strict_order() {
-            windows.extend(
-                claim
-                    .strict
-                    .keys()
-                    .map(|sink| (Arc::clone(sink), Windows::uniform(0))),
-            );
+            let strict = claim.strict.keys();
+            windows.extend(strict.map(|sink| (sink.clone(), Windows::uniform(0))));
         }
 
-        let is_paused = *self.paused.borrow();
-        claim
-            .capacity
-            .begin_claim(Arc::clone(snapshot), windows, is_paused);
+        let stops = Stops {
+            is_paused: *self.paused.borrow(),
+            held: self.holds.borrow().clone(),
+        };
+        let routes = Arc::clone(&self.snapshot);
+        claim.capacity.begin_claim(routes, windows, stops);
+    }
+
+    /// Brings the claim up to date with the current snapshot.
+    fn update_claim(&mut self) {
+        let (claim, new) = (&mut self.claim, &self.snapshot);
+        let old = std::mem::replace(&mut self.claimed_with, Arc::clone(new));
+
+        for sink in new.changed_sinks(&old) {
+            let entry = new.entry(&sink);
+            claim.assume_ordered(&sink);
+            if old.only(&sink.stored).is_some() && new.only(&sink.stored).is_none() {
+                claim.revise_order();
+            }
+            if entry.is_some_and(|entry| entry.profile.is_unordered) {
+                claim.unordered.insert(sink.clone());
+            }
+            match entry.map(|it| it.sink.options()).filter(|it| it.ordered) {
+                Some(strict) => claim.strict.insert(sink, strict.clone()),
+                None => claim.strict.remove(&sink),
+            };
+        }
+
+        claim.capacity.awaited.follow(&old, new);
+        if !claim.capacity.moves_backlogs {
+            let has_left = |sink: &str, tenant: &str| new.has_vacated(&old, sink, tenant);
+            self.executor.scheduler.vacate(has_left);
+        }
     }
 
     /// Settles the deliveries that have ended, and frees their capacity.
@@ -314,10 +329,11 @@ impl<'a, O: Outbox> Driver<'a, O> {
             ..
         } in &ended
         {
-            let (sink, hook) = (&delivery.sink, &delivery.envelope);
+            let (sink, hook) = (&delivery.claimed_for, &delivery.envelope);
             self.claim
                 .capacity
                 .release(sink, hook.tenant_id(), hook.body().len());
+            let sink = &sink.name;
             match end {
                 End::Delivered(_) if is_stored && !is_filtered => {
                     self.routes.meters().delivered(sink, hook.tenant_id());
@@ -377,6 +393,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             .next_timer()
             .into_iter()
             .chain(lease_check)
+            .chain(self.next_expiry)
             .min();
 
         loop {
@@ -400,6 +417,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
 
         self.needs_round = true;
+        self.next_expiry.take_if(|at| *at <= Instant::now());
         self.executor.scheduler.fire_timers(Instant::now());
         self.observe();
         self.start_attempts();
@@ -407,7 +425,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
     fn start_attempts(&mut self) {
         for held in &*self.holds.borrow() {
-            self.executor.scheduler.recall(Some(held), None);
+            let name = self.snapshot.name_of(held);
+            self.executor.scheduler.recall(Some(name), None);
         }
         if *self.paused.borrow() {
             self.executor.scheduler.recall(None, None);
@@ -447,36 +466,47 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let mut changed = Vec::from_iter(new.changed_sinks(old));
         // The number of metric labels is limited. Sort the shared sinks first, so that they get
         // labels before the tenants' own sinks do.
-        changed.sort_by_key(|sink| new.owner(sink).is_some());
+        changed.sort_by_key(|sink| new.entry(sink).is_some_and(|it| it.owner.is_some()));
 
         let scheduler = &mut self.executor.scheduler;
-        let removed = changed.iter().filter(|name| !new.has_sink(name));
-        let old_names: HashMap<_, _> = removed
+        let removed = changed.iter().filter(|sink| new.entry(sink).is_none());
+        let old_names: HashMap<_, &SinkRef> = removed
             .clone()
-            .filter_map(|name| Some((&old.profile(name)?.key, name)))
+            .filter_map(|sink| Some((&old.entry(sink)?.profile.definition.key, sink)))
             .collect();
-        for name in &changed {
-            if let Some(sink) = new.profile(name) {
-                scheduler.replaced(name, false, now);
-                if let Some(old_name) = old_names.get(&sink.key) {
-                    scheduler.renamed(old_name, name, now);
+        for sink in &changed {
+            if let Some(entry) = new.entry(sink) {
+                scheduler.replaced(sink, false, now);
+                if let Some(old_name) = old_names.get(&entry.profile.definition.key) {
+                    scheduler.renamed(old_name, sink, now);
                 }
             }
         }
-        removed.for_each(|name| scheduler.replaced(name, true, now));
+        removed.for_each(|sink| scheduler.replaced(sink, true, now));
 
-        for name in &changed {
-            let Some(sink) = new.profile(name) else {
-                self.executor.moves.sink_removed(name, old);
+        for joined in new.joined_since(old) {
+            if let Some(namesake) = &joined.namesake {
+                scheduler.recall(Some(&namesake.name), joined.tenant.as_deref());
+            }
+            if new
+                .entry(&joined.sink)
+                .is_some_and(|it| it.profile.may_order)
+            {
+                self.handover.begin(joined);
+            }
+        }
+
+        for id in &changed {
+            let Some(Entry { sink, owner, .. }) = new.entry(id) else {
+                self.executor.moves.sink_removed(id, old);
                 continue;
             };
-            self.routes.meters().configured(name, new.owner(name));
-            if sink.may_order && !old.has_sink(name) {
-                self.handover.begin(name);
-            }
-            if sink.options.ordered && !self.outbox.supports_strict_order() {
+            self.routes
+                .meters()
+                .configured(sink.name(), owner.as_deref());
+            if sink.options().ordered && !self.outbox.supports_strict_order() {
                 tracing::error!(
-                    sink = &**name,
+                    sink = sink.name(),
                     "the outbox does not support strict order; deliveries stay pending"
                 );
             }
@@ -499,10 +529,12 @@ impl<'a, O: Outbox> Driver<'a, O> {
             until,
         } in requests
         {
-            let destination = DestinationId::of(&self.snapshot, &sink, &tenant);
-            self.executor
-                .scheduler
-                .retry_at(destination, &tenant, until, Instant::now());
+            for sink in self.snapshot.meant_by(&sink, &tenant) {
+                let destination = DestinationId::of(sink, &tenant);
+                self.executor
+                    .scheduler
+                    .retry_at(destination, &tenant, until, Instant::now());
+            }
         }
         self.publish_breakers();
     }
@@ -514,8 +546,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
     fn publish_report(&mut self) {
         let now = Instant::now();
-        let mut sinks = self.executor.scheduler.report(now);
-        sinks.retain(|sink| self.snapshot.has_sink(&sink.name));
+        let is_routed = |sink: &SinkRef| self.snapshot.entry(sink).is_some();
+        let sinks = self.executor.scheduler.report(is_routed, now);
         for sink in &sinks {
             if let Some(limit) = sink.concurrency {
                 self.routes.meters().concurrency_limit(&sink.name, limit);

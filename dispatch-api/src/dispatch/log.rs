@@ -57,6 +57,16 @@ impl FailureLog {
         }
     }
 
+    /// Logs a delivery that waits for a sink which the routes lack.
+    pub(super) fn waits<K>(&mut self, delivery: &DueDelivery<K>) {
+        let text =
+            "the routes lack this sink or tenant; deliveries stay pending for route_patience";
+        let (sink, tenant) = (&delivery.sink, delivery.envelope.tenant_id());
+        if let Some(count) = self.due(sink, "", text) {
+            tracing::warn!(sink = &**sink, tenant, count, "{text}");
+        }
+    }
+
     pub(super) fn out_of_files(&self, sink: &str, error: &SinkError) {
         if let Some(count) = self.out_of_files.due() {
             let (code, text) = (error.code(), error.text());
@@ -90,6 +100,7 @@ impl FailureLog {
     /// |---|---|---|
     /// | Failed delivery | The error code | The next action, such as `retrying` |
     /// | Breaker change | `"sink"` or `"tenant"` | The log message |
+    /// | Wait for a route | Empty | The log message |
     /// | Move to an ordered sink | The previous sink's name | The log message |
     fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
         let kind = (Arc::clone(sink), code.to_owned(), then);

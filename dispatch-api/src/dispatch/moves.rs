@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::outbox::{DueDelivery, End, Ended};
 use crate::contract::envelope::EnvelopeId;
-use crate::routes::{Address, RouteSnapshot, is_placeholder};
+use crate::routes::{Address, RouteSnapshot, SinkRef, is_placeholder};
 
 /// The maximum number of moved deliveries that are remembered. Beyond this number, the deliveries
 /// of the oldest hooks are forgotten.
@@ -26,13 +26,15 @@ pub(super) struct Moves {
 
 impl Moves {
     /// Records the destination of a removed sink. `routes` is the last snapshot that had the sink.
-    pub(super) fn sink_removed(&mut self, sink: &Arc<str>, routes: &RouteSnapshot) {
+    pub(super) fn sink_removed(&mut self, sink: &SinkRef, routes: &RouteSnapshot) {
         if self.removed.len() >= MAX_REMOVED_SINKS {
             self.removed.clear();
         }
-        if let Some(destination) = routes.named(sink).and_then(|sink| sink.destination.clone()) {
-            self.removed.insert(Arc::clone(sink), destination);
-        }
+        let only = routes.only(&sink.stored);
+        match only.and_then(|entry| entry.sink.destination.clone()) {
+            Some(destination) => self.removed.insert(Arc::clone(&sink.stored), destination),
+            None => self.removed.remove(&sink.stored),
+        };
     }
 
     pub(super) fn has_moved<K>(&self, delivery: &DueDelivery<K>) -> bool {
@@ -56,8 +58,8 @@ impl Moves {
             return;
         }
 
-        let from = match routes.named(&delivery.sink) {
-            Some(sink) => sink.destination.as_ref(),
+        let from = match routes.only(&delivery.sink) {
+            Some(entry) => entry.sink.destination.as_ref(),
             None => self.removed.get(&delivery.sink),
         };
         for sink in successors {

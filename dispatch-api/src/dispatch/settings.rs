@@ -42,9 +42,14 @@ pub struct DispatchSettings {
     /// Without strict order, once a hook that blocks its ordering key has run out of retries, the
     /// later hooks of that key get one attempt each until one succeeds.
     pub breaker: bool,
-    /// How long a hook waits for a missing route, counted from the time at which the hook was
-    /// received. Waiting helps if dispatchers share an outbox, because another dispatcher may
-    /// already have the new routes. Default zero.
+    /// How long a delivery waits for a sink, tenant or source that the routes lack, from when the
+    /// dispatcher first misses it. Default 5 minutes.
+    ///
+    /// The program may still be loading its tenants, or another one that shares the outbox may have
+    /// newer routes. If the tenant has not appeared by then, the delivery is dead-lettered. If it is
+    /// [declared](crate::routes::RouteTable::with_shared_tenant) with its sources' sinks, the delivery
+    /// moves to those. A delivery does not wait if these routes have seen its sink replaced or its
+    /// tenant removed, or if its tenant has other sinks of its own.
     pub route_patience: Duration,
     /// The origin that is included in every message.
     pub origin: Option<Arc<Origin>>,
@@ -81,7 +86,7 @@ impl Default for DispatchSettings {
             retry: RetryPolicy::default(),
             attempt_timeout: DEFAULT_ATTEMPT_TIMEOUT,
             breaker: true,
-            route_patience: Duration::ZERO,
+            route_patience: Duration::from_secs(300),
             origin: None,
             paused: false,
             private_headers: Vec::new(),

@@ -28,8 +28,8 @@ impl NamedSink {
     /// | `rate_limit` | `{ rate = 50, burst = 100 }`, in attempts per second |
     ///
     /// The last four are the [`DeliveryOptions`](super::DeliveryOptions), which a
-    /// [`Dispatcher`](crate::dispatch::Dispatcher) applies. A [`Sender`](crate::Sender::for_routes)
-    /// applies all but `rate_limit`. All other keys are the plugin's
+    /// [`Dispatcher`](crate::dispatch::Dispatcher) and a [`Sender`](crate::Sender::for_routes)
+    /// apply. All other keys are the plugin's
     /// options, as is any of these that the plugin defines itself. With `{tenant_id}` in an option
     /// that expands it, such as an address or a role, the result is a
     /// [template](NamedSink::per_tenant).

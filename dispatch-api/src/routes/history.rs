@@ -65,8 +65,9 @@ impl Member {
     }
 }
 
+/// Finds a sink by its stored name, which is also the name that histories record.
 pub(super) fn find<'a>(sinks: &'a [NamedSink], name: &str) -> Option<&'a NamedSink> {
-    sinks.iter().find(|sink| sink.name() == name)
+    sinks.iter().find(|sink| **sink.stored_name() == *name)
 }
 
 impl RouteHistory {
@@ -83,11 +84,11 @@ impl RouteHistory {
         });
 
         let sinks = next.iter().map(|sink| Member {
-            name: sink.name().to_owned(),
+            name: sink.stored_name().to_string(),
             destination: match &sink.destination {
                 Some(destination) => Some(destination.to_string()),
                 None => self
-                    .member(sink.name())
+                    .member(sink.stored_name())
                     .and_then(|known| known.destination.clone()),
             },
         });
@@ -119,7 +120,7 @@ impl RouteHistory {
         });
         current
             .flat_map(|member| self.replacements(member, next))
-            .map(|sink| Arc::clone(&sink.name))
+            .map(|sink| Arc::clone(sink.stored_name()))
             .collect()
     }
 
@@ -140,7 +141,7 @@ impl RouteHistory {
 
         let mut joined: Vec<_> = next
             .iter()
-            .filter(|sink| self.member(sink.name()).is_none())
+            .filter(|sink| self.member(sink.stored_name()).is_none())
             .collect();
 
         // Several sinks with one destination are paired in the order of the configuration.

@@ -62,16 +62,20 @@ impl RouteSnapshot {
         let affected = self.affected_by(change);
         let histories = affected.iter().filter_map(|id| self.active_history(id));
         let members = histories.flat_map(|history| &history.sinks);
+        let rebuilt = routes.changed_sinks(self).into_iter().filter(|sink| {
+            self.entry(sink)
+                .zip(routes.entry(sink))
+                .is_some_and(|(old, new)| {
+                    let (old, new) = (&old.profile.definition, &new.profile.definition);
+                    old.key != new.key || old.identity != new.identity
+                })
+        });
         let mut planner = Planner {
             before: self,
             after: &routes,
             recorded: members.map(|member| &*member.name).collect(),
-            rebuilt: routes.changed_sinks(self),
+            rebuilt: rebuilt.map(|sink| sink.stored).collect(),
         };
-        planner.rebuilt.retain(|sink| {
-            let profiles = self.profile(sink).zip(routes.profile(sink));
-            profiles.is_some_and(|(old, new)| old.key != new.key || old.identity != new.identity)
-        });
 
         let updates = affected
             .iter()
@@ -97,21 +101,12 @@ impl RouteSnapshot {
         for (id, history) in stored {
             let members = history.sinks.iter().filter(|_| history.is_active);
             let recorded: BTreeSet<_> = members.map(|member| &*member.name).collect();
-            let current: BTreeSet<_> = self.sinks_of(&id).iter().map(NamedSink::name).collect();
-            if recorded == current {
+            let current = self.sinks_of(&id).iter().map(|sink| &**sink.stored_name());
+            if recorded == current.collect() {
                 continue;
             }
 
-            match &id {
-                RouteId::Source(id) => {
-                    let route = self.sources.get(id).cloned();
-                    table.sources.extend(route.map(|route| (id.clone(), route)));
-                }
-                RouteId::Tenant(id) => {
-                    let route = self.tenants.get(id).cloned();
-                    table.tenants.extend(route.map(|route| (id.clone(), route)));
-                }
-            }
+            self.copy_route(&id, &mut table);
             outdated.push(id);
         }
 
@@ -123,14 +118,6 @@ impl RouteSnapshot {
                 RouteId::Source(id) => change.without_source(id),
                 RouteId::Tenant(id) => change.without_tenant(id),
             })
-    }
-
-    fn sinks_of(&self, id: &RouteId) -> &[NamedSink] {
-        let sinks = match id {
-            RouteId::Source(id) => self.sources.get(id).map(|source| &*source.sinks),
-            RouteId::Tenant(id) => self.tenants.get(id).map(TenantRoute::sinks),
-        };
-        sinks.unwrap_or_default()
     }
 
     fn active_history(&self, id: &RouteId) -> Option<&RouteHistory> {
@@ -224,7 +211,7 @@ impl<'a> Planner<'a> {
         for member in &previous.sinks {
             if let Some(kept) = find(next, &member.name) {
                 if !member.has_destination_of(kept) {
-                    self.rebuilt.insert(Arc::clone(&kept.name));
+                    self.rebuilt.insert(Arc::clone(kept.stored_name()));
                 }
                 continue;
             }
@@ -234,8 +221,8 @@ impl<'a> Planner<'a> {
                 tenant: tenant.map(Arc::from),
                 is_ordered: successor
                     .as_deref()
-                    .and_then(|sink| self.after.profile(sink))
-                    .is_some_and(|profile| profile.may_order),
+                    .and_then(|sink| self.after.entry(&find(next, sink)?.id))
+                    .is_some_and(|entry| entry.profile.may_order),
                 is_successor_in_use: successor
                     .as_deref()
                     .is_some_and(|sink| self.before.has_sink(sink) || self.recorded.contains(sink)),

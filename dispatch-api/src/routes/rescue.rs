@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::history::find;
 use super::{NamedSink, RouteSnapshot, TenantRoutes};
 use crate::contract::envelope::Envelope;
 
@@ -35,20 +34,5 @@ impl RouteSnapshot {
     fn is_on_route(&self, sink: &NamedSink, hook: &Envelope) -> bool {
         let mut sinks = self.sinks_on_route(hook).iter();
         sinks.any(|it| Arc::ptr_eq(&it.slot.sink, &sink.slot.sink))
-    }
-
-    /// Whether the route of this source and tenant has a sink of that name.
-    pub(crate) fn leads_to(&self, source: &str, tenant: Option<&str>, sink: &str) -> bool {
-        let route = self.find_route(source, tenant);
-        route.is_some_and(|route| find(route.sinks, sink).is_some())
-    }
-
-    /// Whether a route of the tenant has lost this sink since `earlier`, while other routes keep it.
-    pub(crate) fn has_vacated(&self, earlier: &Self, sink: &str, tenant: &str) -> bool {
-        let named = Some(tenant).filter(|it| !it.is_empty());
-        let has_lost = |source: &String| {
-            earlier.leads_to(source, named, sink) && !self.leads_to(source, named, sink)
-        };
-        self.has_sink(sink) && earlier.sources_of(tenant).any(has_lost)
     }
 }

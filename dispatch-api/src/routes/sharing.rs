@@ -1,11 +1,12 @@
 //! Decides whether a hook may use the sinks that a source's tenants share.
 //!
 //! Both engines and every entrance of the service ask [`check_shared`]. Each of them supplies only
-//! what it knows about the tenant.
+//! what it knows about the tenant. `absence` has the rule for a sink that the routes do not know.
 
 use std::sync::Arc;
 
 use super::history::{RouteId, find};
+use super::naming::of_own_sink;
 use super::{NamedSink, RouteSnapshot, is_placeholder};
 use crate::contract::envelope::Envelope;
 use crate::contract::error::SinkError;
@@ -146,23 +147,22 @@ impl RouteSnapshot {
         })
     }
 
-    pub(super) fn had_own_sink(&self, tenant: &str, sink: &str) -> bool {
-        self.current_and_former_sinks(tenant).any(|own| own == sink)
+    /// A caller that does not take the name from the routes stores it without its suffix.
+    fn had_own_sink(&self, tenant: &str, sink: &str) -> bool {
+        self.current_and_former_sinks(tenant)
+            .any(|own| own == sink || own == of_own_sink(sink))
     }
 
     /// Whether the tenant's last sinks included this very sink.
     fn had_listed(&self, tenant: &str, sink: &NamedSink) -> bool {
         let history = self.histories.get(&RouteId::Tenant(tenant.to_owned()));
-        let own = history.and_then(|history| history.member(sink.name()));
+        let own = history.and_then(|history| history.member(sink.stored_name()));
         own.is_some_and(|own| own.has_destination_of(sink))
     }
 
-    /// Returns the names of the tenant's own sinks, both current and former, from the remembered
-    /// sinks and from the history of the tenant's route.
+    /// Returns the names of the tenant's own sinks, both current and former.
     fn current_and_former_sinks(&self, tenant: &str) -> impl Iterator<Item = &str> {
-        let remembered = self.remembered.get(tenant).into_iter().flatten();
         let history = self.histories.get(&RouteId::Tenant(tenant.to_owned()));
-        let recorded = history.into_iter().flat_map(|history| history.names());
-        remembered.map(String::as_str).chain(recorded)
+        history.into_iter().flat_map(|history| history.names())
     }
 }

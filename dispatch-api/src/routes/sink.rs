@@ -24,6 +24,8 @@ use crate::support::encoding::Fingerprint;
 #[derive(Clone, Debug)]
 pub struct NamedSink {
     pub(super) name: Arc<str>,
+    /// Routes set it when they take the sink.
+    pub(crate) id: SinkRef,
     pub(super) slot: Arc<Slot>,
     pub(super) filter: Option<Filter>,
     pub(crate) destination: Option<Arc<str>>,
@@ -31,13 +33,60 @@ pub struct NamedSink {
     is_available: bool,
 }
 
+/// Identifies a sink among those of one set of routes, whose names need not be unique.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct SinkRef {
+    pub(crate) name: Arc<str>,
+    /// The name under which an outbox stores its deliveries. See `naming`.
+    pub(crate) stored: Arc<str>,
+    /// Distinguishes the sinks with one stored name. `None` if it refers to no routed sink.
+    variant: Option<u64>,
+}
+
+impl SinkRef {
+    /// A reference to no routed sink, for the deliveries that are stored under this name.
+    pub(crate) fn unrouted(stored: Arc<str>) -> Self {
+        Self::new(Arc::clone(&stored), stored)
+    }
+
+    /// The reference that sorts before those of all sinks with this name.
+    pub(crate) fn first_named(name: Arc<str>) -> Self {
+        Self::new(name, Arc::default())
+    }
+
+    pub(super) fn new(name: Arc<str>, stored: Arc<str>) -> Self {
+        Self {
+            name,
+            stored,
+            variant: None,
+        }
+    }
+
+    pub(super) fn with_variant(&self, variant: u64) -> Self {
+        Self {
+            variant: Some(variant),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn is_routed(&self) -> bool {
+        self.variant.is_some()
+    }
+}
+
+/// Two sinks of one name are the same sink if these are equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Definition {
+    pub(crate) key: SinkKey,
+    pub(super) identity: Identity,
+    pub(crate) options: Arc<DeliveryOptions>,
+}
+
 /// The properties of a named sink that the dispatcher uses. A sink counts as reconfigured when its
 /// profile changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Profile {
-    pub(crate) key: SinkKey,
-    pub(super) identity: Identity,
-    pub(crate) options: Arc<DeliveryOptions>,
+    pub(crate) definition: Definition,
     pub(crate) is_per_tenant: bool,
     pub(crate) is_available: bool,
     /// Whether the sink may preserve order. True for every template, because its instances may not
@@ -49,6 +98,10 @@ pub(crate) struct Profile {
 
 impl NamedSink {
     /// Names a sink. Clone it to put the same sink into several routes.
+    ///
+    /// Names need not be unique. Different sinks with one name share no order, limit or circuit
+    /// breaker. Clones, and sinks of one name that a registry built from equal options and clones of
+    /// the same services, are one sink with one set of limits.
     ///
     /// For a sink that was built in Rust, pass [`BuiltSink::new`].
     pub fn new(name: impl Into<Arc<str>>, built: BuiltSink) -> Self {
@@ -104,6 +157,7 @@ impl NamedSink {
 
     pub(super) fn sharing(name: Arc<str>, slot: Arc<Slot>) -> Self {
         Self {
+            id: SinkRef::unrouted(Arc::clone(&name)),
             name,
             destination: slot.default_destination(),
             slot,
@@ -152,8 +206,7 @@ impl NamedSink {
         self
     }
 
-    /// Sets how deliveries are ordered and limited. Use the same options wherever the name is
-    /// routed.
+    /// Sets how deliveries are ordered and limited. With other options, a clone is another sink.
     #[must_use]
     pub fn with_options(mut self, options: DeliveryOptions) -> Self {
         self.options = Arc::new(options);
@@ -183,6 +236,18 @@ impl NamedSink {
         &self.options
     }
 
+    pub(crate) fn stored_name(&self) -> &Arc<str> {
+        &self.id.stored
+    }
+
+    pub(super) fn definition(&self) -> Definition {
+        Definition {
+            key: self.slot.key.clone(),
+            identity: self.slot.identity.clone(),
+            options: Arc::clone(&self.options),
+        }
+    }
+
     pub(super) fn profile(&self) -> Profile {
         let ordering = match self.is_per_tenant() {
             true => self.slot.instance_ordering.get().copied(),
@@ -193,9 +258,7 @@ impl NamedSink {
             is_unordered: self.is_available
                 && !self.options.ordered
                 && ordering == Some(Ordering::None),
-            key: self.slot.key.clone(),
-            identity: self.slot.identity.clone(),
-            options: Arc::clone(&self.options),
+            definition: self.definition(),
             is_per_tenant: self.is_per_tenant(),
             is_available: self.is_available,
             may_order: self.options.ordered

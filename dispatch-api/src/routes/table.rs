@@ -12,26 +12,6 @@ use crate::contract::retry::RetryPolicy;
 use crate::field::Field;
 use crate::support::encoding::sha256_hex;
 
-/// A sink that a tenant has, or once had, in place of its sources' sinks.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub struct TenantSink {
-    /// The tenant's id.
-    pub tenant: String,
-    /// The sink's name.
-    pub sink: String,
-}
-
-impl TenantSink {
-    /// Pairs a tenant with a sink.
-    pub fn new(tenant: impl Into<String>, sink: impl Into<String>) -> Self {
-        Self {
-            tenant: tenant.into(),
-            sink: sink.into(),
-        }
-    }
-}
-
 /// A declaration of routes: the sinks of each source, and the sinks that replace them for
 /// individual tenants.
 #[derive(Clone, Debug, Default)]
@@ -232,21 +212,6 @@ impl RouteTable {
         self
     }
 
-    /// Returns the tenants' own sinks, to pass to
-    /// [`TenantRoutes::remember`](super::TenantRoutes::remember) after a restart.
-    #[must_use]
-    pub fn tenant_sinks(&self) -> BTreeSet<TenantSink> {
-        self.tenants
-            .iter()
-            .flat_map(|(tenant, route)| {
-                route
-                    .sinks()
-                    .iter()
-                    .map(move |sink| TenantSink::new(tenant, sink.name()))
-            })
-            .collect()
-    }
-
     /// The names of the routed sinks that require [strict order](super::DeliveryOptions::ordered).
     #[must_use]
     pub fn strict_sinks(&self) -> BTreeSet<&str> {
@@ -280,6 +245,14 @@ impl RouteTable {
 
         let routes: serde_json::Value = sources.chain(tenants).collect();
         sha256_hex(routes.to_string().as_bytes())
+    }
+
+    pub(super) fn sinks_of(&self, id: &RouteId) -> &[NamedSink] {
+        let sinks = match id {
+            RouteId::Source(id) => self.sources.get(id).map(|source| &*source.sinks),
+            RouteId::Tenant(id) => self.tenants.get(id).map(TenantRoute::sinks),
+        };
+        sinks.unwrap_or_default()
     }
 
     fn sinks(&self) -> impl Iterator<Item = &NamedSink> {

@@ -114,6 +114,8 @@ async fn a_new_sink_waits_only_for_its_key_at_its_destination() {
                 }
             }
             sleep(10 * SECOND).await;
+            // If hook 1 failed, a dispatcher would move it to the new sink, whatever its destination.
+            let expected = if has_dispatcher { waits } else { expected };
             assert_eq!(arrivals(&new), expected, "{from:?} {to:?} {has_dispatcher}");
         }
     }

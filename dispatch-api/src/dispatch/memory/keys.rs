@@ -92,7 +92,8 @@ impl LaneKeys {
 impl KeyQueues {
     /// Returns the delivery if it may be claimed, and otherwise parks it.
     pub(super) fn admit(&mut self, mut due: Due, claim: &Claim<Position>) -> Option<Due> {
-        let is_strict = claim.is_strict(&due.sink);
+        let tenant = due.envelope.tenant_id().unwrap_or_default();
+        let is_strict = claim.is_strict_for(&due.sink, tenant);
         if !is_strict && self.lanes.is_empty() {
             return Some(due);
         }

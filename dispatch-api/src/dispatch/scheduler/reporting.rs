@@ -9,6 +9,7 @@ use super::lane::{DOWN_AFTER, Lane};
 use super::{DestinationId, NO_TENANT, Scheduler};
 use crate::contract::error::ErrorClass;
 use crate::dispatch::report::{LaneReport, LaneState, OpenBreaker, RateUse, SinkReport};
+use crate::routes::SinkRef;
 
 impl<T> Scheduler<T> {
     /// The open breakers, if they may have changed since the last call.
@@ -30,7 +31,7 @@ impl<T> Scheduler<T> {
                 .map(|(tenant, lane)| (Some(&**tenant), &lane.breaker));
             for (tenant, breaker) in lanes.chain([(None, &destination.outage.breaker)]) {
                 open.extend(breaker.reported_until().map(|until| OpenBreaker {
-                    sink: Arc::clone(&id.sink),
+                    sink: Arc::clone(&id.sink.name),
                     tenant: match tenant {
                         Some("") if id.tenant.is_none() => Some(NO_TENANT.to_owned()),
                         tenant => tenant.map(str::to_owned),
@@ -47,13 +48,20 @@ impl<T> Scheduler<T> {
         self.has_changed
     }
 
-    /// Returns the reports of the recently used sinks, ordered by name.
-    pub(in crate::dispatch) fn report(&mut self, now: Instant) -> Vec<SinkReport> {
+    /// Returns the reports of the recently used sinks that are still routed, ordered by name.
+    pub(in crate::dispatch) fn report(
+        &mut self,
+        is_routed: impl Fn(&SinkRef) -> bool,
+        now: Instant,
+    ) -> Vec<SinkReport> {
         self.has_changed = false;
-        let mut sinks: Vec<SinkReport> = Vec::new();
+        let (mut sinks, mut last) = (Vec::<SinkReport>::new(), None);
         for (id, destination) in &self.destinations {
-            if sinks.last().is_none_or(|last| last.name != id.sink) {
-                sinks.push(SinkReport::new(Arc::clone(&id.sink)));
+            if !is_routed(&id.sink) {
+                continue;
+            }
+            if last.replace(&id.sink) != Some(&id.sink) {
+                sinks.push(SinkReport::new(Arc::clone(&id.sink.name)));
             }
             if let Some(sink) = sinks.last_mut() {
                 destination.describe(id, sink, now);

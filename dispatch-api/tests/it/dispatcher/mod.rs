@@ -1,10 +1,12 @@
 //! The dispatcher over an outbox in memory and scripted sinks, on a paused clock.
 
+mod absence;
 mod breakers;
 mod containment;
 mod deduplication;
 mod failing;
 mod limits;
+mod namesakes;
 mod open_files;
 mod order;
 mod pausing;

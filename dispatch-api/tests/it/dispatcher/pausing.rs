@@ -15,7 +15,7 @@ async fn a_paused_dispatcher_sends_nothing_and_still_claims_for_sinks_without_a_
     assert!(running.dispatcher.is_paused());
     sleep(SECOND).await;
     running.outbox.push(&hook(0, "acme"), ["removed"]);
-    sleep(100 * SECOND).await;
+    sleep(301 * SECOND).await;
     assert_eq!(running.outbox.take_dead().len(), 1);
     assert_eq!((sink.calls().len(), running.outbox.len()), (0, 3));
 

@@ -69,7 +69,7 @@ fn a_backlog_moves_to_the_same_destination_or_else_to_new_sinks_even_after_resta
         for routes in [running, restarted] {
             let outcome = match routes.snapshot().reroute(&hook(1, "acme"), "a") {
                 Reroute::Replace(sinks) => sinks.join(" "),
-                Reroute::Orphaned(sinks, error) => {
+                Reroute::Orphaned(sinks, error) | Reroute::Missing(sinks, error) => {
                     format!("{} or {}", sinks.join(" "), error.code())
                 }
                 other => format!("{other:?}"),

@@ -1,7 +1,7 @@
 //! Tests route changes while deliveries are pending.
 
-use dispatch_api::dispatch::{End, MemoryOutbox, UNROUTED};
-use dispatch_api::routes::{RouteTable, TenantSink};
+use dispatch_api::dispatch::{End, MemoryOutbox};
+use dispatch_api::routes::{RouteChange, RouteTable};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table};
@@ -40,7 +40,9 @@ async fn a_delivery_for_a_removed_sink_without_a_successor_is_dead_lettered() {
     for (table, code) in tables {
         let outbox = MemoryOutbox::new();
         outbox.push(&hook(1, "acme"), ["main", "kept"]);
-        let running = start(outbox, settings(), table);
+        let before = self::table([named("main", &kept), named("kept", &kept)]);
+        let running = start(outbox, settings(), before);
+        drop(running.routes.apply(&RouteChange::replace_all(table)));
         sleep(2 * SECOND).await;
         assert!(running.outbox.is_empty());
         let dead = running.outbox.take_dead();
@@ -71,31 +73,4 @@ async fn while_the_routes_are_drained_deliveries_wait_for_new_ones() {
     sleep(26 * SECOND).await;
     assert!(running.outbox.is_empty());
     assert_eq!(running.outbox.take_dead().len(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn after_a_restart_only_the_backlog_of_a_removed_tenant_is_dead_lettered() {
-    let shared = Scripted::new(|_| (SECOND, stored()));
-    let outbox = MemoryOutbox::new();
-    outbox.push(&hook(1, "removed"), ["own"]);
-    outbox.push(&hook(2, "swapped"), ["own"]);
-    outbox.push(&hook(3, "undeclared"), ["renamed"]);
-    // This hook was accepted after the removal, by a source that serves any tenant.
-    outbox.push(&hook(4, "removed"), ["renamed"]);
-    for (number, tenant) in [(5, "removed"), (6, "swapped"), (7, "other")] {
-        outbox.push(&hook(number, tenant), [UNROUTED]);
-    }
-    let table = table([named("main", &shared)]).with_shared_tenant("swapped");
-    let running = start(outbox, settings(), table);
-    let history = ["removed", "swapped"].map(|tenant| TenantSink::new(tenant, "own"));
-    running.routes.remember(history);
-    sleep(5 * SECOND).await;
-    let mut delivered = shared.numbers();
-    delivered.sort_unstable();
-    assert_eq!(delivered, [2, 3, 4, 6, 7]);
-    let dead = running.outbox.take_dead();
-    assert_eq!(dead.len(), 2);
-    for ended in dead {
-        assert!(matches!(ended.end, End::Dead(error) if error.code() == "TenantRemoved"));
-    }
 }

@@ -22,6 +22,9 @@
 //!     tenant is removed, the message fails. This part also runs in simulated time.
 //! 11. A `Sender` keeps each key's order through failed attempts and swaps, at every sink that
 //!     declares an order or has `ordered = true`. Outages run in simulated time.
+//! 12. A `Dispatcher` that restarts without a tenant keeps the tenant's backlog from the shared sink,
+//!     and delivers it if the tenant appears within five minutes. Sinks that only have the same name
+//!     share no order, limit or breaker. This part runs in simulated time.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
@@ -36,6 +39,7 @@ mod order;
 mod removal;
 #[cfg(target_os = "linux")]
 mod rescue;
+mod restart;
 mod runtimes;
 mod sending;
 mod sinks;
@@ -104,6 +108,7 @@ fn run(seed: u64, trace: &mut Vec<String>) {
     removal::run_drawn(seed, trace);
     #[cfg(target_os = "linux")]
     order::run_drawn(seed, trace);
+    restart::run_drawn(seed, trace);
 
     let of_server = multi_thread();
     let server = of_server.block_on(SqsServer::start()).unwrap();

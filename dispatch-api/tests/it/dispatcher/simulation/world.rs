@@ -1,5 +1,6 @@
 //! Runs a scenario: accepts its hooks, and operates the dispatcher as a host would.
 
+use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use dispatch_api::dispatch::{Dispatcher, Stop};
 use dispatch_api::message::{HeaderField, HeaderForwarding};
 use dispatch_api::plugin::{DrainReport, HostServices};
 use dispatch_api::routes::{
-    DeliveryOptions, NamedSink, OrderingKey, RateLimit, RouteTable, TenantRoutes, TenantSink,
+    DeliveryOptions, NamedSink, OrderingKey, RateLimit, RouteChange, RouteHistory, RouteId,
+    RouteTable, TenantRoutes,
 };
 use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
@@ -25,6 +27,8 @@ use crate::support::{
 
 const TIME_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
+type Histories = BTreeMap<RouteId, RouteHistory>;
+
 struct World {
     recorder: Arc<Recorder>,
     outbox: Arc<SimulatedOutbox>,
@@ -35,6 +39,8 @@ struct World {
 struct Process {
     dispatcher: Arc<Dispatcher<SimulatedOutbox>>,
     routes: Arc<TenantRoutes>,
+    /// What the host stores, so that a backlog follows a rename across a restart.
+    histories: Histories,
     stop: Stop,
     task: JoinHandle<DrainReport>,
 }
@@ -44,7 +50,7 @@ pub(super) async fn run(scenario: Scenario) -> Trace {
     let outbox = Arc::new(SimulatedOutbox::new(Arc::clone(&recorder)));
     let services = services().with_seed(recorder.scenario.seed);
     let mut world = World {
-        process: Process::start(&recorder, &outbox, &services),
+        process: Process::start(&recorder, &outbox, &services, Histories::new()),
         recorder: Arc::clone(&recorder),
         outbox,
         services,
@@ -87,6 +93,7 @@ impl World {
                     Arc::clone(&self.process.routes),
                     route_table(&self.recorder),
                 );
+                store_histories(&routes, &table, &mut self.process.histories);
                 let mut swap =
                     Box::pin(async move { routes.swap(table, Instant::now() + 30 * SECOND).await });
                 // The first poll swaps the routes; the old sinks drain in the background.
@@ -99,7 +106,7 @@ impl World {
                 (&mut self.process.task).await.unwrap();
                 self.recorder.trace().process += 1;
                 self.record(action, began..self.recorder.now());
-                self.process = Process::start(&self.recorder, &self.outbox, &self.services);
+                self.restart();
             }
             Action::Crash => {
                 self.recorder.trace().process += 1;
@@ -107,9 +114,14 @@ impl World {
                 assert!((&mut self.process.task).await.unwrap_err().is_cancelled());
                 self.outbox.recover().await;
                 self.record(action, began..began);
-                self.process = Process::start(&self.recorder, &self.outbox, &self.services);
+                self.restart();
             }
         }
+    }
+
+    fn restart(&mut self) {
+        let histories = std::mem::take(&mut self.process.histories);
+        self.process = Process::start(&self.recorder, &self.outbox, &self.services, histories);
     }
 
     fn accept(&self, tenant: usize, is_poison: bool) {
@@ -157,11 +169,16 @@ impl Process {
         recorder: &Arc<Recorder>,
         outbox: &Arc<SimulatedOutbox>,
         services: &HostServices,
+        mut histories: Histories,
     ) -> Self {
-        let routes = Arc::new(TenantRoutes::new(route_table(recorder)));
-        if recorder.trace().process > 0 {
-            routes.remember([TenantSink::new(OWNER.to_string(), OWN)]);
-        }
+        let (routes, table) = (
+            Arc::new(TenantRoutes::new(RouteTable::new())),
+            route_table(recorder),
+        );
+        routes.restore(histories.clone());
+        store_histories(&routes, &table, &mut histories);
+        drop(routes.apply(&RouteChange::replace_all(table)));
+
         let dispatcher = Arc::new(Dispatcher::new(
             Arc::clone(outbox),
             Arc::clone(&routes),
@@ -176,10 +193,18 @@ impl Process {
         Self {
             dispatcher,
             routes,
+            histories,
             stop,
             task,
         }
     }
+}
+
+fn store_histories(routes: &TenantRoutes, next: &RouteTable, stored: &mut Histories) {
+    let plan = routes
+        .snapshot()
+        .plan(&RouteChange::replace_all(next.clone()));
+    stored.extend(plan.updates.into_iter().map(|it| (it.id, it.history)));
 }
 
 /// Returns the routes that result from the operations so far.
