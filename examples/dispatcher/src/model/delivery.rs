@@ -88,6 +88,11 @@ pub(crate) enum Origin {
     /// delivery. Repeating it sends it to the hook's route, unless it is a failed export: a dead letter
     /// that had succeeded before, which replays and duplicates treat as directed.
     Returned = 5,
+    /// Like `Routed`, in a trial lane of one of the tenant's own sinks. Releases up to 0.2.0 read it
+    /// as `Routed`.
+    RoutedToOwn = 6,
+    /// Like `Moved`, in such a lane.
+    MovedToOwn = 7,
 }
 
 /// Writes the SQL literal.
@@ -100,12 +105,20 @@ impl fmt::Display for Origin {
 impl Origin {
     /// Whether the hook may have reached the same broker through a sink that is not on its route.
     pub(crate) fn is_extra_copy(self) -> bool {
-        matches!(self, Self::Moved | Self::Added) || self.is_directed()
+        matches!(self, Self::Moved | Self::MovedToOwn | Self::Added) || self.is_directed()
     }
 
     /// Whether an operator chose the sink.
     pub(crate) fn is_directed(self) -> bool {
         matches!(self, Self::Directed | Self::Returned)
+    }
+
+    /// Whether a delivery in a trial lane may be for one of its tenant's own sinks.
+    pub(crate) fn may_be_own(self) -> bool {
+        matches!(
+            self,
+            Self::RoutedToOwn | Self::MovedToOwn | Self::Unreadable
+        )
     }
 
     pub(crate) fn from_number(number: i64) -> Self {
@@ -115,6 +128,8 @@ impl Origin {
             Self::Unreadable,
             Self::Added,
             Self::Returned,
+            Self::RoutedToOwn,
+            Self::MovedToOwn,
         ];
         let found = all.into_iter().find(|origin| *origin as i64 == number);
         found.unwrap_or_default()

@@ -76,6 +76,8 @@ pub(super) async fn send(
     let (for_dispatcher, mut settings) = (Arc::clone(&outbox), config.settings.clone());
     // What waits for a queue to be repaired has to last until then.
     settings.breaker = service.record != Record::Memory;
+    // The run has loaded all its routes, and its caller waits for it to end.
+    settings.route_patience = Duration::ZERO;
     let dispatcher = Dispatcher::new(
         for_dispatcher,
         Arc::clone(&routes),

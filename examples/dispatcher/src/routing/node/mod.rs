@@ -4,6 +4,7 @@
 //! store. Embedding programs and `send` take no part in the agreement of a rollout, and do not
 //! replace the routes of `serve`. They use trial lanes, which are rolled back when the program
 //! leaves. Order is therefore guaranteed only if all programs on a store have the same routes.
+//! Hooks for a tenant's own sink wait for a program that has the tenant, as `rules/absence.rs` says.
 //! While no `serve` node is running, an embedding program that has the active routes takes them
 //! over.
 //!
@@ -148,7 +149,12 @@ impl RouterState {
     pub(crate) async fn wait(&self) {
         // Only the claims of a dispatcher do steps.
         let has_dispatcher = self.host().patience.is_some();
-        let next = self.steps().next.filter(|_| has_dispatcher);
+        let (step, review) = (self.steps().next, self.claims().skipped.next_review());
+        let next = step
+            .into_iter()
+            .chain(review)
+            .min()
+            .filter(|_| has_dispatcher);
         tokio::select! {
             biased;
             () = self.wake.notified() => {}

@@ -156,6 +156,9 @@ impl<'a> Router<'a> {
                     .outline(&id)
                     .map(|outline| Route::new(outline, false));
                 staged.set(&id, view.own.get(&id), route.unwrap_or_default());
+                if snapshot.has_removed(&id) {
+                    staged.removed.insert(id);
+                }
             }
             staged
         };
@@ -200,6 +203,10 @@ impl<'a> Router<'a> {
         if let Some(snapshot) = claim.routes().cloned() {
             claim.set_moves_backlogs();
             self.state.host().patience = Some(claim.route_patience());
+            if let Some(routes) = claim.live_routes() {
+                // A hook is then placed by the routes that selected its sinks, not by the last claim's.
+                self.state.attach(&routes, Role::Embedder);
+            }
             self.settle_aside().await?;
             self.prepare(Some(&snapshot)).await?;
             self.step().await;

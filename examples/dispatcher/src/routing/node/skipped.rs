@@ -82,6 +82,11 @@ impl Skipped {
         sources.insert(delivery.source.clone(), reason);
     }
 
+    /// When the waiting deliveries are next tested for expiry.
+    pub(super) fn next_review(&self) -> Option<Instant> {
+        self.examined.map(|(_, at)| at + REVIEW_INTERVAL)
+    }
+
     pub(super) fn is_review_due(&self, generation: u64) -> bool {
         let is_due = |(examined, at): (u64, Instant)| {
             examined != generation || at.elapsed() >= REVIEW_INTERVAL

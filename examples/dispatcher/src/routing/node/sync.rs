@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::dispatch::DispatchSettings;
 use dispatch_api::routes::RouteId;
 use metrics::gauge;
 use tokio::time::Instant;
@@ -274,6 +275,7 @@ impl Router<'_> {
                 }
             }
             work.rebuilt.extend(rebuilt);
+            view.note_absences(staged, self.db.time());
         }
 
         let ended = changes.iter().flat_map(|changes| &changes.endings);
@@ -287,9 +289,15 @@ impl Router<'_> {
     /// What the node should store now, if anything.
     async fn propose(self, staged: &Staged) -> Result<Option<Proposal>> {
         let (presence, now) = (self.presence(staged), self.db.time());
+        // A program can store hooks before its dispatcher runs.
+        let patience = self.state.host().patience;
+        let patience = patience.unwrap_or_else(|| DispatchSettings::default().route_patience);
         if self.state.view().active.exists() {
             let is_shared = self.db.is_shared();
-            return Ok(self.state.view().propose(staged, &presence, is_shared, now));
+            return Ok(self
+                .state
+                .view()
+                .propose(staged, &presence, is_shared, patience, now));
         }
         if self.state.view().peers.mandate(&presence, Author::Nobody) != Mandate::All {
             return Ok(None);
@@ -297,7 +305,11 @@ impl Router<'_> {
         let history = self.db.legacy_history().await?;
         // Otherwise the node would undo a change that it has not applied yet.
         let is_current = !presence.has_vote || history.revision <= staged.identity.revision.number;
-        Ok(is_current.then(|| self.state.view().propose_first(staged, history, now)))
+        Ok(is_current.then(|| {
+            self.state
+                .view()
+                .propose_first(staged, history, patience, now)
+        }))
     }
 
     /// Returns false if another node was faster.

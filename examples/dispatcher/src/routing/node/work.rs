@@ -120,7 +120,7 @@ impl Router<'_> {
                 Some((started.elapsed() * 4).clamp(TRANSFER_INTERVAL, 2 * POLL_INTERVAL))
             }
             Ok(()) if matches!(work.markers, MarkerScan::Waiting) => Some(POLL_INTERVAL),
-            Ok(()) => self.db.is_shared().then_some(POLL_INTERVAL),
+            Ok(()) => self.must_poll().then_some(POLL_INTERVAL),
             Err(error) => {
                 if let Some(count) = work.failures.due() {
                     tracing::warn!(count, %error, "cannot follow route changes; retrying");
@@ -138,8 +138,13 @@ impl Router<'_> {
         self.advance(work).await.expect("the store is available");
     }
 
+    /// Whether the active routes can have to change without a change of the node's own.
+    fn must_poll(self) -> bool {
+        self.db.is_shared() || self.state.view().awaits_routes()
+    }
+
     async fn advance(self, work: &mut Work) -> Result<()> {
-        if self.db.is_shared() || work.is_interrupted {
+        if self.must_poll() || work.is_interrupted {
             self.synchronize(work).await?;
         }
 
@@ -403,7 +408,7 @@ impl Router<'_> {
             self.refresh().await?;
         }
 
-        let overdue = self.overdue(1.0);
+        let (overdue, patience) = (self.overdue(1.0), self.state.host().patience);
         let (_guard, generation) = {
             let view = self.state.view();
             (view.write_guard(), view.generation)
@@ -411,6 +416,7 @@ impl Router<'_> {
         let outcomes = self.decide_all(aside, |view, decide| {
             decide(Judge {
                 overdue,
+                patience,
                 ..view.judge()
             });
         });
@@ -454,11 +460,12 @@ impl Router<'_> {
         }
 
         // With this slack, a stream of hooks without a route expires in few passes.
-        let overdue = self.overdue(1.1);
+        let (overdue, patience) = (self.overdue(1.1), self.state.host().patience);
         let lanes = {
             let view = self.state.view();
             let judge = Judge {
                 overdue,
+                patience,
                 ..view.judge()
             };
             self.state.claims().skipped.changed(judge)

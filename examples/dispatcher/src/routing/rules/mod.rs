@@ -3,7 +3,7 @@
 //! - `plan` turns new routes into a change of the active ones, and `proposal` decides whether the
 //!   node stores it.
 //! - `admission` decides whether a new hook can be routed yet, and `place` chooses its lanes.
-//! - `decide` finds where a stored delivery belongs.
+//! - `decide` finds where a stored delivery belongs, and `absence` how long it waits for its tenant.
 //! - `again` decides where replays and resends go, and `directed` which hooks a named sink takes.
 //! - `standing` and `agreement` decide which version becomes active.
 //! - `mover` schedules the transfers of backlogs, and `held` finds what a pause keeps from them.
@@ -33,10 +33,12 @@
 //!   lanes are routed by the active version. If a new tenant's hooks are at a sink of their source,
 //!   they stay there and follow that sink's swaps. The other hooks of a new route wait five minutes
 //!   for a node that has the route, so that a canary can restart. They are then dead-lettered.
+//!   Hooks for a tenant's own sink wait in the same way, whichever program stored them.
 //! - **Absence.** A node has left when it has shut down, or when its lease has expired while the
 //!   database was reachable. A node that has just started needs 15 seconds to establish that
 //!   another has left. Until then it routes no enqueued hook whose sinks depend on the result.
 
+pub(super) mod absence;
 pub(super) mod admission;
 pub(super) mod again;
 pub(super) mod agreement;

@@ -166,7 +166,10 @@ impl View {
                 return SinkId::first_named(name);
             }
             let Some(own) = chosen.own.route().and_then(|route| route.named(name)) else {
-                let id = self.ids(name).into_iter().next();
+                // Tenants can have different sinks of one name.
+                let stored = chosen.stored.route().and_then(|route| route.named(name));
+                let id = stored.map(|sink| sink.id.clone());
+                let id = id.or_else(|| self.ids(name).into_iter().next());
                 return id.unwrap_or_else(|| SinkId::first_named(name));
             };
             let tenant = chosen.hook.tenant_id().unwrap_or_default();
@@ -176,10 +179,14 @@ impl View {
             }
         };
 
-        let targets = chosen
-            .names
-            .iter()
-            .map(|name| chosen.target(name, lane(name)));
+        let targets = chosen.names.iter().map(|name| {
+            let mut target = chosen.target(name, lane(name));
+            let is_own = chosen.own.tenant.is_in_use() && target.sink.as_trial().is_some();
+            if is_own && target.origin == Origin::Routed {
+                target.origin = Origin::RoutedToOwn;
+            }
+            target
+        });
         Placement {
             targets: targets.collect(),
             skipped: chosen

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::agreement::{Mandate, Presence, Role};
 use super::plan::{Plan, Wanted};
@@ -12,7 +13,7 @@ use crate::routing::table::active::Active;
 use crate::routing::table::legacy::History;
 use crate::routing::table::log::Commit;
 use crate::routing::table::log::{Author, RouteChanges};
-use crate::routing::table::lookup::{Overlay, Routes as _};
+use crate::routing::table::lookup::Routes as _;
 use crate::routing::table::route::{Route, State};
 
 pub(crate) struct Proposal {
@@ -78,6 +79,7 @@ impl View {
         staged: &Staged,
         presence: &Presence,
         is_shared: bool,
+        patience: Duration,
         now: i64,
     ) -> Option<Proposal> {
         let is_idle = staged.routes.ids().next().is_none() && self.standing.differing.is_empty();
@@ -87,7 +89,7 @@ impl View {
             None => self.peers.mandate(presence, self.active.author),
         };
 
-        let wanted = match is_idle && staged.identity.role == self.identity.role {
+        let mut wanted = match is_idle && staged.identity.role == self.identity.role {
             true => Wanted::new(),
             false => self.with_staged(staged, |comparison, standing| {
                 let wanted = comparison.wanted(&standing, mandate);
@@ -97,6 +99,7 @@ impl View {
                 }
             }),
         };
+        wanted.retain(|id, _| !self.awaits_route(id, staged, patience));
 
         let takes_over = is_idle && !self.peers.has_voter();
         let author = match staged.identity.role {
@@ -122,11 +125,14 @@ impl View {
     }
 
     /// The first active routes continue the history that older versions recorded, if any.
-    pub(crate) fn propose_first(&self, staged: &Staged, history: History, now: i64) -> Proposal {
-        let history = history.into_routes(&Overlay {
-            base: &self.own,
-            changes: &staged.routes,
-        });
+    pub(crate) fn propose_first(
+        &self,
+        staged: &Staged,
+        history: History,
+        patience: Duration,
+        now: i64,
+    ) -> Proposal {
+        let history = history.into_routes(&staged.over(&self.own));
         let (routes, names) = (history.routes.clone(), history.names.clone());
         let mut active = Active::default();
         active.apply(RouteChanges {
@@ -147,6 +153,7 @@ impl View {
                 Wanted::from_iter(routes.map(|(own, id)| (id, own)))
             },
         );
+        wanted.retain(|id, _| !self.awaits_route(id, staged, patience));
         if is_guest {
             // It only adds the filters of the routes that it has in common with `serve`.
             wanted.retain(|id, own| {

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::history::{NodeId, Receipt};
-use super::model::{File, Hook, KINDS, OPEN_SOURCE, Order, Sink};
+use super::model::{File, Hook, KINDS, OPEN_SOURCE, Order, Sink, Time};
 use super::world::{World, pause};
 use crate::routing::table::route::Member;
 
@@ -25,10 +25,11 @@ static FILTERS: LazyLock<Vec<Filter>> = LazyLock::new(|| {
     (0..KINDS).map(filter).collect()
 });
 
-pub(super) fn envelope(world: &World, hook: Hook) -> Envelope {
+/// The envelope of a hook that was received `age` ago.
+pub(super) fn envelope(world: &World, hook: Hook, age: Time) -> Envelope {
     let id = EnvelopeId::from_bytes(i128::from(world.db().next_id()).to_be_bytes());
     let body = format!(r#"{{"kind":{}}}"#, hook.kind);
-    Envelope::new(id, hook.source, world.now(), body)
+    Envelope::new(id, hook.source, world.now() - age, body)
         .with_tenant(hook.tenant)
         .with_headers([HeaderField::new("key", hook.key.to_string())])
 }

@@ -12,6 +12,9 @@
 //! Odd seeds add sources that follow their tenant and verify requests. Their secrets are rotated,
 //! and their tenant's name is reused.
 //!
+//! `replicas` runs applications that embed the store without `serve`, and learn of a tenant at
+//! different times.
+//!
 //! Pauses and preclaims are not simulated. A run reports what it skipped, and a failure prints its
 //! seed.
 //!
@@ -30,6 +33,7 @@ mod history;
 mod model;
 mod node;
 mod outbox;
+mod replicas;
 mod reuse;
 mod scenario;
 mod statements;
@@ -69,12 +73,16 @@ fn duration() -> Option<Duration> {
 }
 
 fn simulate(scenario: &Scenario) -> History {
+    on_paused_clock(world::run(scenario))
+}
+
+fn on_paused_clock(run: impl Future<Output = History>) -> History {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime");
-    runtime.block_on(world::run(scenario))
+    runtime.block_on(run)
 }
 
 /// Removes the steps without which the scenario still breaks this rule.

@@ -161,8 +161,7 @@ impl Node {
             ..Config::default()
         };
         if self.is_embedder {
-            let table = self.builder(file).file_routes(&config.sinks);
-            drop(self.routes.apply(&RouteChange::replace_all(table)));
+            self.swap(file);
             self.db.routing.attach(&self.routes, Role::Embedder);
             *lock(&self.ingest) = self.begin_load(&config);
             return Ok(());
@@ -175,10 +174,27 @@ impl Node {
         Ok(())
     }
 
-    /// Delivers until the node is stopped.
-    pub(super) async fn run(&self, patience: Time) {
+    /// Replaces the routes of an embedder, without telling the store.
+    pub(super) fn swap(&self, file: &File) {
+        let builder = self.builder(file);
+        let table = builder.file_routes(&builder.file_sinks());
+        drop(self.routes.apply(&RouteChange::replace_all(table)));
+    }
+
+    /// Stores a hook as an application does with `Store::keep`.
+    pub(super) async fn keep(&self, hook: Hook, age: Time) -> Result<()> {
+        let envelope = envelope(&self.db.world, hook, age);
+        let routed = self.routes.route(&envelope).ok_or(StoreError::Outdated)?;
+        let insert = |placed: NewHook| self.insert(hook, placed, None, None);
+        let new = NewHook::new(envelope, routed.sinks);
+        self.db.wake(self.router().admit(new, insert).await?);
+        Ok(())
+    }
+
+    /// Delivers until the node is stopped. Without `patience`, it has the default.
+    pub(super) async fn run(&self, patience: Option<Time>) {
         let mut settings = DispatchSettings::default();
-        settings.route_patience = millis(patience);
+        settings.route_patience = patience.map_or(settings.route_patience, millis);
         settings.retry.base = millis(400);
         settings.retry.max = millis(2_000);
         let services = HostServices::new()
@@ -542,7 +558,7 @@ impl Node {
         arrival: Arrival,
         verified_in: i64,
     ) -> Result<Vec<Cursor>> {
-        let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
+        let (envelope, routes) = (envelope(&self.db.world, hook, 0), self.routes.snapshot());
         let routed = routes.route(&envelope, &[]).ok_or(StoreError::Outdated)?;
         let mut new = NewHook::new(routed.annotate(envelope), routed.sinks);
         new.arrival = Some(arrival);
@@ -554,20 +570,30 @@ impl Node {
                 load: self.load_in_effect(),
                 secret,
             };
-            let inserted = self.db.query(move |db| {
-                if db.is_redefined(hook.source, verified_in) {
-                    return Err(StoreError::Outdated);
-                }
-                if db.is_outdated(hook, placed.epoch()) {
-                    return Ok(Written::Outdated);
-                }
-                let (envelope, targets) = (placed.envelope.clone(), placed.targets());
-                let insert = |db: &mut Database| db.insert(hook, envelope, targets, Some(request));
-                Ok(Written::Done(db.returning(insert)))
-            });
-            async { inserted.await? }
+            self.insert(hook, placed, Some(request), Some(verified_in))
         };
         self.router().admit(new, insert).await
+    }
+
+    async fn insert(
+        &self,
+        hook: Hook,
+        placed: NewHook,
+        request: Option<Request>,
+        verified_in: Option<i64>,
+    ) -> Result<Written<Vec<Cursor>>> {
+        let inserted = self.db.query(move |db| {
+            if verified_in.is_some_and(|revision| db.is_redefined(hook.source, revision)) {
+                return Err(StoreError::Outdated);
+            }
+            if db.is_outdated(hook, placed.epoch()) {
+                return Ok(Written::Outdated);
+            }
+            let (envelope, targets) = (placed.envelope.clone(), placed.targets());
+            let insert = |db: &mut Database| db.insert(hook, envelope, targets, request);
+            Ok(Written::Done(db.returning(insert)))
+        });
+        inserted.await?
     }
 }
 

@@ -51,6 +51,16 @@ pub(super) struct Failure {
 }
 
 impl World {
+    pub(super) fn new(seed: u64, page_len: usize) -> Arc<Self> {
+        Arc::new(Self {
+            started: Instant::now(),
+            db: Mutex::new(Database::new(page_len)),
+            rng: Mutex::new(Rng::with_seed(!seed)),
+            outage_end: Mutex::default(),
+            failures: Mutex::default(),
+        })
+    }
+
     pub(super) fn db(&self) -> MutexGuard<'_, Database> {
         lock(&self.db)
     }
@@ -75,6 +85,15 @@ impl World {
     pub(super) fn failure_of(&self, destination: u8) -> Option<Failure> {
         let failure = lock(&self.failures).get(&destination).copied();
         failure.filter(|failure| self.now() < failure.until)
+    }
+
+    /// Makes a destination fail from now on.
+    pub(super) fn fail(&self, destination: u8, lasts: Time, is_permanent: bool) {
+        let failure = Failure {
+            until: self.fault(lasts, Some(destination)),
+            is_permanent,
+        };
+        lock(&self.failures).insert(destination, failure);
     }
 
     pub(super) fn skip(&self, reason: &'static str) {
@@ -163,15 +182,8 @@ struct Cluster {
 }
 
 pub(super) async fn run(scenario: &Scenario) -> History {
-    let world = Arc::new(World {
-        started: Instant::now(),
-        db: Mutex::new(Database::new(
-            scenario.page_len.unwrap_or(crate::routing::PAGE),
-        )),
-        rng: Mutex::new(Rng::with_seed(!scenario.seed)),
-        outage_end: Mutex::default(),
-        failures: Mutex::default(),
-    });
+    let page_len = scenario.page_len.unwrap_or(crate::routing::PAGE);
+    let world = World::new(scenario.seed, page_len);
     let cluster = Arc::new(Cluster {
         world: Arc::clone(&world),
         scenario: scenario.clone(),
@@ -317,13 +329,7 @@ impl Cluster {
                 destination,
                 lasts,
                 is_permanent,
-            } => {
-                let failure = Failure {
-                    until: world.fault(lasts, Some(destination)),
-                    is_permanent,
-                };
-                lock(&world.failures).insert(destination, failure);
-            }
+            } => world.fail(destination, lasts, is_permanent),
         }
     }
 
@@ -352,7 +358,7 @@ impl Cluster {
             }
             tokio::select! {
                 biased;
-                () = node.run(patience) => {}
+                () = node.run(Some(patience)) => {}
                 () = node.db.keep_alive() => {}
                 () = node.db.keep_polling() => {}
                 () = node.follow(), if !node.is_embedder => {}
@@ -384,7 +390,7 @@ impl Cluster {
                 }
             } else if self.world.now() >= self.world.outage_end() {
                 let (envelope, unrouted) = (
-                    envelope(&self.world, hook),
+                    envelope(&self.world, hook, 0),
                     Target::routed(SinkId::unrouted()),
                 );
                 self.world.db().insert(hook, envelope, &[unrouted], None);
