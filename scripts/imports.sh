@@ -29,10 +29,11 @@ send client errors http identity options telemetry wire
 receive client errors options telemetry wire
 client credentials errors http identity
 errors credentials error_codes http wire
-options credentials host_identity http region
+options configured credentials host_identity http region
 http credentials
 telemetry wire
-identity credentials host_identity http region telemetry
+identity configured credentials host_identity http region telemetry
+configured region
 host_identity -
 region -
 credentials -

@@ -4,9 +4,9 @@ use dispatch_api::plugin::{HostServices, Problems, Server, read_options};
 use serde_json::Value;
 use url::Url;
 
-use super::configured::{Configured, Setting};
 use super::queue_url::{QueueUrl, aws_region, is_region, origin, parse_endpoint};
 use super::{SinkOptions, http, parsed, present};
+use crate::configured::{Configured, Setting};
 use crate::host_identity::host_region;
 use crate::region::regional_endpoint;
 

@@ -32,10 +32,10 @@ use self::connector::Connector;
 use self::errors::{assume_role_failed, identity_failed};
 use super::backend::Backend;
 use super::errors::{APPLICATION, StsError};
+use crate::configured::variant_of;
 use crate::credentials::{AssumeRole, Credentials};
 use crate::host_identity::host_region;
 use crate::http::{Connection, HttpPool};
-use crate::options::configured::variant_of;
 use crate::region::{EndpointVariant, can_issue_credentials, has_fips_endpoints, is_opt_in};
 
 /// The STS client is rebuilt after this time, so that a corrected profile takes effect.

@@ -12,9 +12,9 @@ use self::profile::Profile;
 use crate::region::EndpointVariant;
 
 /// An endpoint, and where it is set.
-pub(super) struct Setting {
-    pub(super) name: &'static str,
-    pub(super) value: String,
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) value: String,
 }
 
 impl Setting {
@@ -24,17 +24,17 @@ impl Setting {
 }
 
 #[derive(Default)]
-pub(super) struct Configured {
-    pub(super) for_sqs: Option<Setting>,
+pub(crate) struct Configured {
+    pub(crate) for_sqs: Option<Setting>,
     /// Present if an AWS SDK would use it. Never followed, because users also set it for their
     /// claim-check store alone.
     for_all: Option<Setting>,
     /// Selects the regional endpoint if there is none for SQS.
-    pub(super) variant: EndpointVariant,
+    pub(crate) variant: EndpointVariant,
 }
 
 impl Configured {
-    pub(super) fn read(profile: Option<&str>, services: &HostServices) -> Result<Self, String> {
+    pub(crate) fn read(profile: Option<&str>, services: &HostServices) -> Result<Self, String> {
         let places = Places::new(profile, services);
         let mut configured = match places.is_on("ignore_configured_endpoint_urls")? {
             true => Self::default(),
@@ -48,7 +48,7 @@ impl Configured {
     }
 
     /// Fails if an AWS SDK would use another server than `endpoint`.
-    pub(super) fn check_agrees_with(&self, endpoint: &Url) -> Result<(), String> {
+    pub(crate) fn check_agrees_with(&self, endpoint: &Url) -> Result<(), String> {
         let Some(Setting { name, value }) = &self.for_all else {
             return Ok(());
         };
