@@ -124,12 +124,14 @@ pub(super) struct Node {
 impl Node {
     pub(super) async fn start(store: Store, table: RouteTable) -> Self {
         let serving = Serving::start(&store, table).await;
+        // Waiting for a route would hide the mistakes of a node that lags.
+        let mut settings = DispatchSettings::default();
+        settings.route_patience = Duration::ZERO;
         let dispatcher = Arc::new(Dispatcher::new(
             Arc::new(store.clone()),
             Arc::clone(&serving.routes),
             HostServices::new(),
-            // Without `route_patience`, which would hide the mistakes of a node that lags.
-            DispatchSettings::default(),
+            settings,
         ));
         let mut tasks = JoinSet::new();
         let (shared, reporting) = (store.clone(), Arc::clone(&dispatcher));

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Dispatcher, Stop};
+use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
 use dispatch_api::plugin::{HostServices, Registry};
-use dispatch_api::routes::TenantRoutes;
+use dispatch_api::routes::{RouteChange, RouteTable, TenantRoutes};
 use dispatcher::store::NewHook;
 use dispatcher::{Config, Store};
+use sink_testkit::doubles::RecordingSink;
 use tokio::time::Instant;
 
 use crate::support::stores::{on_both_stores, store_url};
@@ -18,7 +19,8 @@ use crate::wait::{HANG_TIMEOUT, until};
 /// Accepts a hook of each of these tenants, and runs until the store has these counts.
 pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
     let services = HostServices::new().with_environment(|_| None);
-    let config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
+    let mut config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
+    config.settings.route_patience = Duration::from_secs(1);
     let store = Store::open(&config.store.unwrap(), &config.services)
         .await
         .unwrap();
@@ -46,15 +48,17 @@ pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64)
     store.close().await.unwrap();
 }
 
+fn store_in(workplace: &Workplace) -> String {
+    let folder = workplace.path("");
+    store_url().replace("sqlite:", &format!("sqlite:{}", folder.display()))
+}
+
 async fn backlogs_follow_the_changes_between_two_runs() {
     let (sqs, workplace) = (
         server_with(&["main", "old", "new"]).await,
         Workplace::new(""),
     );
-    let store = store_url().replace(
-        "sqlite:",
-        &format!("sqlite:{}", workplace.path("").display()),
-    );
+    let store = store_in(&workplace);
     let config = |rest: &str| {
         let sinks = ["main", "old", "new"]
             .map(|name| format!("[sinks.{name}]\n{}", sqs_sink(&sqs.queue_url(name))));
@@ -72,4 +76,66 @@ async fn backlogs_follow_the_changes_between_two_runs() {
     }
 }
 
-on_both_stores!(backlogs_follow_the_changes_between_two_runs,);
+async fn a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_one() {
+    let (workplace, services) = (Workplace::new(""), HostServices::new());
+    let config = format!(
+        "store.url = '{}'\nsinks.main.kind = 'log'\n\
+         sources.shop = {{ verify.type = 'none', sinks = ['main'] }}",
+        store_in(&workplace)
+    );
+    let config = Config::parse(&config, &Registry::linked().unwrap(), services.clone());
+    let settings = config.unwrap().store.unwrap();
+
+    // All sinks have one name.
+    let [shared, late, removed] = [(); 3].map(|()| RecordingSink::new());
+    let tenant = |id, sink: &RecordingSink| RouteTable::new().with_tenant(id, [sink.named("main")]);
+    let table = RouteTable::new().with_source("shop", [shared.named("main")], Default::default());
+    let table = table.merge(tenant("removed", &removed));
+
+    for is_restart in [false, true] {
+        let store = Store::open(&settings, &services).await.unwrap();
+        let routes = Arc::new(TenantRoutes::new(table.clone()));
+        let apply = |change| drop(routes.apply(&change));
+        let has_counts = async |pending, dead| {
+            let has = async || (store.counts().pending, store.counts().dead) == (pending, dead);
+            until("the expected counts", has).await;
+        };
+        let publish = async |tenant: &str| {
+            let hook = services.new_envelope("shop", "{}").with_tenant(tenant);
+            let sinks = routes.route(&hook).unwrap().sinks;
+            store.keep(NewHook::new(hook, sinks)).await.unwrap();
+        };
+
+        let mut paused = DispatchSettings::default();
+        paused.paused = true;
+        let (outbox, stop) = (Arc::new(store.clone()), Stop::new());
+        let engine = Dispatcher::new(outbox, Arc::clone(&routes), services.clone(), paused);
+        let application = async {
+            if is_restart {
+                has_counts(1, 1).await;
+                engine.set_paused(false);
+                publish("undeclared").await;
+                shared.wait_for(1).await;
+                apply(RouteChange::set(tenant("late", &late)));
+                has_counts(0, 1).await;
+            } else {
+                publish("removed").await;
+                apply(RouteChange::set(tenant("late", &late)));
+                publish("late").await;
+                apply(RouteChange::set(RouteTable::new()).without_tenant("removed"));
+                has_counts(1, 1).await;
+            }
+            stop.by(Instant::now() + HANG_TIMEOUT);
+        };
+        tokio::join!(biased; engine.run(stop.clone()), application);
+        store.close().await.unwrap();
+    }
+
+    let counts = [shared, late, removed].map(|sink| sink.hooks().len());
+    assert_eq!(counts, [1, 1, 0]);
+}
+
+on_both_stores!(
+    backlogs_follow_the_changes_between_two_runs,
+    a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_one,
+);
