@@ -67,7 +67,7 @@ impl LocalAccess {
         while self.register().is_err() {
             sleep(RETRY_INTERVAL).await;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     fn register(&mut self) -> Result<(), SignInError> {

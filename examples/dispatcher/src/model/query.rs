@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 
 use super::delivery::DeliveryState;
 use super::sink_id::SinkId;
-use super::tenant::Cutoff;
 
 /// Selects deliveries. An absent field matches all. Replays store it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -53,6 +52,21 @@ pub(crate) struct Filter {
     /// Only the hooks and quarantined requests up to the end of a deleted tenant.
     #[serde(skip)]
     pub(crate) cutoff: Option<Cutoff>,
+}
+
+/// The last data of a deleted tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cutoff {
+    pub(crate) last_hook: i64,
+    pub(crate) at: i64,
+}
+
+#[cfg(test)]
+impl Cutoff {
+    pub(crate) const NONE: Self = Self {
+        last_hook: i64::MAX,
+        at: i64::MAX,
+    };
 }
 
 impl Filter {

@@ -2,7 +2,7 @@
 //!
 //! A name can serve several tenants in turn: deleting one through the admin API ends its life.
 
-use super::query::Filter;
+use super::query::{Cutoff, Filter};
 
 /// The end of a tenant that was deleted through the admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,21 +97,6 @@ impl Tenant {
             ..filter
         }
     }
-}
-
-/// The last data of a deleted tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cutoff {
-    pub(crate) last_hook: i64,
-    pub(crate) at: i64,
-}
-
-#[cfg(test)]
-impl Cutoff {
-    pub(crate) const NONE: Self = Self {
-        last_hook: i64::MAX,
-        at: i64::MAX,
-    };
 }
 
 /// The latest erasure of a tenant with this name.

@@ -8,56 +8,16 @@
 //! - A delivery for a tenant's own sink that no route knows is judged by the library's
 //!   [`Absence`](dispatch_api::__private::Absence).
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dispatch_api::__private::{Misses, TenantState};
+use dispatch_api::__private::TenantState;
 use dispatch_api::Envelope;
 use dispatch_api::routes::RouteId;
 
 use super::agreement::Role;
+use super::missed::Missed;
 use super::view::{Staged, View};
-use crate::model::{Delivery, Scope};
 use crate::routing::table::lookup::{Resolved, Routes as _};
-
-#[derive(Debug, Default)]
-pub(crate) struct Absences {
-    /// The routes that an embedder has removed from its own.
-    removed: HashSet<RouteId>,
-    /// When each tenant lost its own sinks in the node's routes, unless it has some again.
-    lost_sinks_at: HashMap<String, i64>,
-    misses: Mutex<Misses<Missed>>,
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-enum Missed {
-    Route(RouteId),
-    Lane(Scope),
-}
-
-impl Missed {
-    fn lane_of(delivery: &Delivery) -> Self {
-        Self::Lane(Scope::lane(&delivery.sink, &delivery.tenant))
-    }
-}
-
-impl Absences {
-    fn misses(&self) -> MutexGuard<'_, Misses<Missed>> {
-        self.misses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records that no node has the delivery's sink. Returns whether that has lasted for the patience.
-    pub(super) fn miss(&self, delivery: &Delivery, patience: Duration) -> bool {
-        let wait = self.misses().record(Missed::lane_of(delivery), patience);
-        wait.is_zero()
-    }
-
-    /// Records that some node has the delivery's sink.
-    pub(super) fn find(&self, delivery: &Delivery) {
-        self.misses().forget(&Missed::lane_of(delivery));
-    }
-}
 
 impl View {
     /// Call this before a change of the node's own routes takes effect.

@@ -38,13 +38,14 @@
 //!   database was reachable. A node that has just started needs 15 seconds to establish that
 //!   another has left. Until then it routes no enqueued hook whose sinks depend on the result.
 
-pub(super) mod absence;
+mod absence;
 pub(super) mod admission;
 pub(super) mod again;
 pub(super) mod agreement;
 pub(super) mod decide;
 mod directed;
 mod held;
+mod missed;
 pub(super) mod mover;
 pub(super) mod place;
 pub(super) mod plan;
