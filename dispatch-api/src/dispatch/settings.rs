@@ -46,10 +46,10 @@ pub struct DispatchSettings {
     /// dispatcher first misses it. Default 5 minutes.
     ///
     /// The program may still be loading its tenants, or another one that shares the outbox may have
-    /// newer routes. If the tenant has not appeared by then, the delivery is dead-lettered. If it is
-    /// [declared](crate::routes::RouteTable::with_shared_tenant) with its sources' sinks, the delivery
-    /// moves to those. A delivery does not wait if these routes have seen its sink replaced or its
-    /// tenant removed, or if its tenant has other sinks of its own.
+    /// newer routes. Afterwards the delivery is dead-lettered, unless it cannot have been meant for a
+    /// tenant's own sink and can move to another sink of its source. A delivery does not wait if these
+    /// routes have seen its sink replaced or its tenant removed, or if its tenant has other sinks of
+    /// its own.
     pub route_patience: Duration,
     /// The origin that is included in every message.
     pub origin: Option<Arc<Origin>>,

@@ -16,11 +16,11 @@ use crate::plugin::shown;
 /// What a process knows about the tenant of such a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TenantState {
-    /// It has sinks of its own, or the hook cannot have been meant for any.
+    /// The hook cannot have been meant for a tenant's own sink.
+    Irrelevant,
+    /// It has sinks of its own, or this process has seen it give them up.
     Present,
-    /// It is declared with its sources' sinks, and this process has not seen it give up any others.
-    Shared,
-    /// The routes lack it.
+    /// The routes lack it, or declare it with its sources' sinks. That may be outdated.
     Missing,
     /// This process has seen it removed.
     Removed,
@@ -31,7 +31,7 @@ pub enum TenantState {
 pub enum Absence {
     /// It moves to the sinks of its route.
     Move,
-    /// It waits for its sink, and then moves. The declaration may be older than that sink.
+    /// It waits for its sink, which another process may have added, and then moves.
     WaitThenMove,
     /// It waits for its sink, and is then dead-lettered.
     WaitThenDeadLetter,
@@ -45,7 +45,7 @@ impl Absence {
     pub fn of(tenant: TenantState) -> Self {
         match tenant {
             TenantState::Present => Self::Move,
-            TenantState::Shared => Self::WaitThenMove,
+            TenantState::Irrelevant => Self::WaitThenMove,
             TenantState::Missing => Self::WaitThenDeadLetter,
             TenantState::Removed => Self::DeadLetter,
         }
@@ -56,9 +56,9 @@ impl Absence {
 pub(super) fn never_appeared(tenant: &str, sink: &str) -> SinkError {
     let (tenant, sink) = (shown(tenant, 64), shown(sink, 64));
     let text = format!(
-        "the routes lack the tenant `{tenant}` and its sink `{sink}`: add the tenant, and then \
-         replay the hook or send it again; if `{sink}` was a shared sink that has been renamed, \
-         pass the stored route histories to TenantRoutes::restore at startup"
+        "the routes have no sink `{sink}` for the tenant `{tenant}`: give the tenant its sink, and \
+         then replay the hook or send it again; if that sink was renamed or replaced while the \
+         program was stopped, pass the stored route histories to TenantRoutes::restore at startup"
     );
     SinkError::config("TenantRemoved", text)
 }

@@ -160,7 +160,9 @@ impl RouteTable {
 
     /// Declares a tenant that uses its sources' sinks. If the tenant had sinks of its own, their
     /// backlog and the retries of their sends move to the sources' sinks. In contrast, those of a
-    /// tenant that the table omits fail with `TenantRemoved`.
+    /// tenant that the table omits fail with `TenantRemoved`. With an outbox of your own, a backlog
+    /// follows this move across a restart only if you [restore](super::TenantRoutes::restore) the
+    /// tenant's history.
     #[must_use]
     pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.tenants

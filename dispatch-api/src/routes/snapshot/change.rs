@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
 
 use super::{Instance, RouteSnapshot};
+use crate::plugin::services::{Clock as _, SystemClock};
 use crate::routes::catalog::{Lister, Listing, Relisting};
 use crate::routes::history::RouteId;
 use crate::routes::naming::Revision;
@@ -155,6 +157,9 @@ impl RouteSnapshot {
             let mark = (after == State::Absent).then_some(());
             self.removed.set(id.clone(), mark);
         }
+        if before != after && after != State::Listed {
+            self.mark_complete(&id);
+        }
 
         match after {
             State::Listed => self.histories.update(id, |history| {
@@ -165,6 +170,15 @@ impl RouteSnapshot {
                     .update(id, |history| history.is_active = false);
             }
             _ => {}
+        }
+    }
+
+    /// Records that a tenant's history, if it has one, explains the hooks that were received so far.
+    pub(in crate::routes) fn mark_complete(&mut self, id: &RouteId) {
+        if let (RouteId::Tenant(tenant), Some(_)) = (id, self.histories.get(id)) {
+            let now = SystemClock.now().duration_since(UNIX_EPOCH);
+            let now = now.map_or(0, |since| since.as_millis() as i64);
+            self.complete_at.set(tenant.clone(), Some(now));
         }
     }
 

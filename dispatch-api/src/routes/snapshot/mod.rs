@@ -35,6 +35,9 @@ pub struct RouteSnapshot {
     pub(super) histories: ShardedMap<RouteId, RouteHistory>,
     /// The routes that this process has seen removed. Draining the routes removes none.
     pub(super) removed: ShardedMap<RouteId, ()>,
+    /// When each tenant's history was last known to be complete, in unix milliseconds, if the tenant
+    /// has no sinks of its own.
+    pub(super) complete_at: ShardedMap<String, i64>,
     pub(super) fallbacks: Fallbacks,
     /// The ids of the sources that are restricted to each tenant. Sources that serve any tenant are
     /// under `None`.

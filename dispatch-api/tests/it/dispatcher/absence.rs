@@ -104,10 +104,10 @@ async fn a_delivery_waits_for_what_the_routes_lack_unless_they_know_its_fate() {
         (Past::Nothing, acme, "main (own)", "TenantRemoved", 5),
         (Past::Nothing, acme, "main", "shared", 0),
         (Past::Nothing, acme, UNROUTED, "shared", 0),
-        (Past::Nothing, None, "old", "shared", 0),
-        (Past::KeepingSource, acme, "old", "shared", 0),
+        (Past::Nothing, None, "old", "shared", 5),
+        (Past::KeepingSource, acme, "old", "shared", 5),
         (Past::NoSharedSink, acme, "own", "TenantRemoved", 5),
-        (Past::Shared, acme, "own", "shared", 5),
+        (Past::Shared, acme, "own", "TenantRemoved", 5),
         (Past::Other, acme, "own", "own", 0),
         (Past::Removed, acme, "own", "TenantRemoved", 0),
         (Past::Removed, acme, UNROUTED, "TenantRemoved", 0),
@@ -136,6 +136,39 @@ async fn a_delivery_waits_for_what_the_routes_lack_unless_they_know_its_fate() {
         let outcome = outcome(&running, &sinks).await;
         assert_eq!(outcome, (end.to_owned(), minutes), "{past:?}, {stored_for}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hook_that_is_newer_than_its_tenants_move_or_removal_waits_for_the_tenant() {
+    for past in [Past::MovedToShared, Past::Removed] {
+        let sinks = sinks();
+        let running = start(MemoryOutbox::new(), settings(), RouteTable::new());
+        past.play(&running.routes, &sinks).await;
+
+        // Another process has given the tenant its sink again.
+        running.outbox.push(&hook(1 << 47, "acme"), ["own"]);
+        sleep(60 * SECOND).await;
+        let tenant = RouteTable::new().with_tenant("acme", [named("other", &sinks.own)]);
+        drop(running.routes.apply(&RouteChange::set(tenant)));
+
+        assert_eq!(outcome(&running, &sinks).await, ("own".to_owned(), 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hooks_of_all_sources_in_a_lane_share_one_wait() {
+    let sinks = sinks();
+    let shared = [named("main", &sinks.shared)];
+    let routes = table(shared.clone()).with_source("stripe", shared, HeaderForwarding::Default);
+    let running = start(MemoryOutbox::new(), settings(), routes);
+    for number in 0..3_000 {
+        let source = if number < 2_000 { "github" } else { "stripe" };
+        let hook = Envelope::new(EnvelopeId::v7(number, &[0; 10]), source, 0, "{}");
+        running.outbox.push(&hook.with_tenant("acme"), ["own"]);
+    }
+
+    sleep(310 * SECOND).await;
+    assert_eq!(running.outbox.take_dead().len(), 3_000);
 }
 
 #[tokio::test(start_paused = true)]
