@@ -8,6 +8,7 @@ use dispatch_api::dispatch::{DueDelivery, UNROUTED};
 use serde::{Deserialize, Serialize};
 
 const TRIAL_PREFIX: &str = "(trial) ";
+const UNRECORDED_PREFIX: &str = "(unrecorded) ";
 /// The ids of all trial lanes sort between these.
 pub(crate) const TRIAL_IDS: (&str, &str) = (TRIAL_PREFIX, "(trial)!");
 
@@ -49,6 +50,17 @@ impl SinkId {
 
     pub(crate) fn trial(Trial { key, source }: Trial<'_>) -> Self {
         Self(format!("{TRIAL_PREFIX}{key} {source}").into())
+    }
+
+    /// The id of a sink of which only the name is known, and which need not be the earlier sink with
+    /// that name. No route ever has it.
+    pub(crate) fn unrecorded(name: &str) -> Self {
+        Self(format!("{UNRECORDED_PREFIX}{name}").into())
+    }
+
+    /// The name from which an id that no route has had was made.
+    pub(crate) fn given_name(&self) -> &str {
+        self.0.strip_prefix(UNRECORDED_PREFIX).unwrap_or(&self.0)
     }
 
     pub(crate) fn unrouted() -> Self {

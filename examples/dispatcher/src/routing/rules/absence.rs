@@ -69,6 +69,7 @@ impl View {
     /// The state of a hook's tenant in the route that would take its delivery.
     pub(super) fn tenant_state(&self, hook: &Envelope, route: Resolved<'_>) -> TenantState {
         let tenant = hook.tenant_id().unwrap_or_default();
+        // The active routes record every source's sinks, so a hook without a tenant need not wait.
         if tenant.is_empty() || route.source.source.keeps_sinks || route.tenant.is_in_use() {
             return TenantState::Present;
         }
@@ -79,12 +80,10 @@ impl View {
         let id = RouteId::Tenant(tenant.to_owned());
         if is_backlog && self.absences.removed.contains(&id) {
             TenantState::Removed
-        } else if !route.tenant.exists() {
-            TenantState::Missing
-        } else if is_backlog && self.own.get(&id).exists() {
+        } else if is_backlog && route.tenant.exists() && self.own.get(&id).exists() {
             TenantState::Present
         } else {
-            TenantState::Shared
+            TenantState::Missing
         }
     }
 }

@@ -160,17 +160,29 @@ impl View {
         sinks.find(|stored| self.shares_lane(sink, stored))
     }
 
+    /// The lane of a sink that the node's own route lacks. A program has no routes in the store until
+    /// its dispatcher runs, so its caller's name may mean any sink.
+    fn lane_by_name(&self, name: &Arc<str>, chosen: &Chosen<'_>) -> SinkId {
+        if let Some(sink) = chosen.stored.route().and_then(|route| route.named(name)) {
+            return sink.id.clone();
+        }
+
+        let id = self.ids(name).into_iter().next();
+        let id = id.unwrap_or_else(|| SinkId::first_named(name));
+        let may_be_own = self.serial == 0 && !self.is_guest() && chosen.hook.tenant_id().is_some();
+        match may_be_own && self.active.name(&id).is_some() {
+            true => SinkId::unrecorded(name),
+            false => id,
+        }
+    }
+
     fn place_by_own(&self, chosen: &Chosen<'_>) -> Placement {
         let lane = |name: &Arc<str>| {
             if self.is_by_name() || **name == *UNROUTED {
                 return SinkId::first_named(name);
             }
             let Some(own) = chosen.own.route().and_then(|route| route.named(name)) else {
-                // Tenants can have different sinks of one name.
-                let stored = chosen.stored.route().and_then(|route| route.named(name));
-                let id = stored.map(|sink| sink.id.clone());
-                let id = id.or_else(|| self.ids(name).into_iter().next());
-                return id.unwrap_or_else(|| SinkId::first_named(name));
+                return self.lane_by_name(name, chosen);
             };
             let tenant = chosen.hook.tenant_id().unwrap_or_default();
             match self.active_lane(own, chosen.own, chosen.stored, tenant) {

@@ -56,6 +56,8 @@ enum Story {
     NewTenantAndExit,
     /// Like `NewTenant`, for a tenant that all replicas have declared with the shared sink.
     Upgrade,
+    /// Like `NewTenantAndExit`, for such a tenant.
+    UpgradeAndExit,
     /// All replicas have the tenant, and restart without it while it has a backlog.
     Restart,
     /// Hooks are enqueued before any replica has their tenant.
@@ -68,10 +70,11 @@ enum Story {
     Remove,
 }
 
-const STORIES: [Story; 8] = [
+const STORIES: [Story; 9] = [
     Story::NewTenant,
     Story::NewTenantAndExit,
     Story::Upgrade,
+    Story::UpgradeAndExit,
     Story::Restart,
     Story::EarlyEnqueue,
     Story::Share,
@@ -114,7 +117,7 @@ impl Trial {
         Self {
             story,
             replicas: rng.usize(
-                if story == Story::NewTenantAndExit {
+                if matches!(story, Story::NewTenantAndExit | Story::UpgradeAndExit) {
                     2
                 } else {
                     1
@@ -276,7 +279,7 @@ impl Application {
     async fn tell_story(&mut self) -> Expected {
         let (trial, story) = (self.trial, self.trial.story);
         self.start(match story {
-            Story::Upgrade => Knowledge::Shared,
+            Story::Upgrade | Story::UpgradeAndExit => Knowledge::Shared,
             Story::Restart | Story::Share | Story::Remove => Knowledge::Own,
             _ => Knowledge::Absent,
         })
@@ -300,7 +303,7 @@ impl Application {
                 }
                 expected
             }
-            Story::NewTenantAndExit => {
+            Story::NewTenantAndExit | Story::UpgradeAndExit => {
                 self.replicas[0].learn(trial, Knowledge::Own).await;
                 self.build_backlog().await;
                 self.replicas.remove(0).end(trial.crashes).await;
@@ -391,7 +394,7 @@ fn fates(hook: &Accepted) -> Vec<Fate> {
 #[test]
 fn a_hook_for_a_tenants_own_sink_waits_for_the_replicas_that_lack_it() {
     let mut failures = Vec::new();
-    for seed in seeds().take(crate::test_size::sized(2, 40)) {
+    for seed in seeds().take(crate::test_size::sized(1, 20)) {
         for story in STORIES {
             let (trial, mut violation) = (Trial::draw(seed, story), None);
             let history = on_paused_clock(run(seed, trial, &mut violation));

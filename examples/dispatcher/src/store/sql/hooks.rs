@@ -16,7 +16,7 @@ use crate::model::request::{self, Fields};
 use crate::model::{
     BLOCKED, DeliveryRecord, Excerpt, FailureRecord, Filter, HookPage, HookQuery, HookRecord,
     HookSummary, Order, Origin, RequestRecord, RerouteRecord, RerouteState, ResponseText, Result,
-    SinkId,
+    SinkId, TRIAL_IDS,
 };
 use crate::search::{Pacing, index, scan};
 use crate::store::backend::Hooks;
@@ -166,8 +166,10 @@ async fn requeue_finished(
         let mut update = Update::requeue(state, &condition, values.clone());
         if sink.is_some() {
             let (unreadable, routed) = (Origin::Unreadable, Origin::Routed);
+            let (own, (first, last)) = (Origin::RoutedToOwn, TRIAL_IDS);
             let approve = format!(
-                "UPDATE deliveries SET origin = {routed} WHERE origin = {unreadable} AND due = $1 AND replay = $2 AND {selected}"
+                "UPDATE deliveries SET origin = CASE WHEN sink >= '{first}' AND sink < '{last}' THEN {own} ELSE {routed} END \
+                 WHERE origin = {unreadable} AND due = $1 AND replay = $2 AND {selected}"
             );
             update.then.push(Statement::new(approve, values));
         }

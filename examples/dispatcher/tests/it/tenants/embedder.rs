@@ -16,8 +16,8 @@ use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{Workplace, server_with, sqs_sink, stored_bodies};
 use crate::wait::{HANG_TIMEOUT, until};
 
-/// Accepts a hook of each of these tenants, and runs until the store has these counts.
-pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
+/// Stores a hook of each of these tenants, and returns a dispatcher that does not run yet.
+async fn accept(config: &str, tenants: &[&str]) -> (Store, Dispatcher<Store>) {
     let services = HostServices::new().with_environment(|_| None);
     let mut config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
     config.settings.route_patience = Duration::from_secs(1);
@@ -31,12 +31,15 @@ pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64)
         let sinks = routes.route(&hook).unwrap().sinks;
         store.keep(NewHook::new(hook, sinks)).await.unwrap();
     }
-    let engine = Dispatcher::new(
-        Arc::new(store.clone()),
-        routes,
-        config.services,
-        config.settings,
-    );
+
+    let outbox = Arc::new(store.clone());
+    let engine = Dispatcher::new(outbox, routes, config.services, config.settings);
+    (store, engine)
+}
+
+/// Accepts a hook of each of these tenants, and runs until the store has these counts.
+pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
+    let (store, engine) = accept(config, tenants).await;
     let stop = Stop::new();
     let settled = async {
         let has_counts = async || (store.counts().pending, store.counts().dead) == (pending, dead);
@@ -135,7 +138,31 @@ async fn a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_
     assert_eq!(counts, [1, 1, 0]);
 }
 
+async fn a_hook_that_is_stored_before_the_dispatcher_runs_follows_no_earlier_move() {
+    let (sqs, workplace) = (server_with(&["main", "own"]).await, Workplace::new(""));
+    let store = store_in(&workplace);
+    let config = |shared: &str, tenants: &str| {
+        let [main, own] = ["main", "own"].map(|queue| sqs_sink(&sqs.queue_url(queue)));
+        format!(
+            "store.url = '{store}'\nsources.shop = {{ verify.type = 'none', sinks = ['{shared}'] }}\n\
+             {tenants}\n[sinks.{shared}]\n{main}\n[sinks.own]\n{own}"
+        )
+    };
+    let with_own = config("main", "tenants.acme.sinks = ['own']");
+    run(&with_own, &[], 0, 0).await;
+    run(&config("main", "tenants.acme = {}"), &[], 0, 0).await;
+
+    // The tenant has its sink again, but the program stops before its dispatcher runs.
+    let (early, _) = accept(&with_own, &["acme"]).await;
+    early.close().await.unwrap();
+    // A hook for the shared sink is not mistaken for a tenant's, although that sink is renamed.
+    run(&config("renamed", ""), &["undeclared"], 0, 1).await;
+
+    assert_eq!(stored_bodies(&sqs, "main"), ["undeclared"]);
+}
+
 on_both_stores!(
+    a_hook_that_is_stored_before_the_dispatcher_runs_follows_no_earlier_move,
     backlogs_follow_the_changes_between_two_runs,
     a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_one,
 );

@@ -204,6 +204,7 @@ impl<'a> Case<'a> {
                         || versions.any(|it| {
                             self.is_lost_in(it)
                                 || is_trial && self.is_new_to(it)
+                                || is_trial && self.has_no_own_sinks_left(it)
                                 || !is_of_sink && self.may_be_vacant_in(it)
                         })
                 }
@@ -216,6 +217,13 @@ impl<'a> Case<'a> {
                 _ => false,
             },
         }
+    }
+
+    /// Whether some node had sinks of the tenant's own for the hook, and this version has none.
+    fn has_no_own_sinks_left(&self, version: &Version) -> bool {
+        let (tenant, mut loads) = (self.accepted.hook.tenant, self.loads.iter());
+        version.routes.own_sinks(tenant).is_none()
+            && loads.any(|load| load.routes.own_sinks(tenant).is_some())
     }
 
     /// Whether a sink can have been left without a successor.
