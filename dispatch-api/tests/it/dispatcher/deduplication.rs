@@ -161,6 +161,8 @@ async fn a_move_at_claim_time_adds_a_suffix_unless_it_is_a_rename_or_the_first_r
         drop(running.routes.apply(&RouteChange::set(after)));
         running.outbox.push(&untenanted(1), [stored_for]);
         running.outbox.push(&untenanted(2), ["c"]);
+        // A delivery for an unknown sink first waits for it.
+        sleep(settings().route_patience).await;
         assert_eq!(seen.sorted().await, twice([expected, ""]), "{stored_for}");
     }
 }
