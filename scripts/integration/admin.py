@@ -118,6 +118,8 @@ async def check_admin(node: Node) -> None:
         "acme", "billing", SourceSpec(sinks=log, verify=github)
     )
     assert changed.verify["secret"] == "[REDACTED]"
+    # Without another source, the tenant would be removed, and its name would stay taken.
+    sources.create_source("acme", "twice", plain)
     sources.delete_source("acme", "billing")
 
     refused = raises(AdminRejectedError, lambda: admin.get_replay("nope"))
@@ -130,7 +132,6 @@ async def check_admin(node: Node) -> None:
     assert raises(
         SourceInvalidError, lambda: sources.create_source("acme", "bad", nobody)
     ).message
-    sources.create_source("acme", "twice", plain)
     again = partial(sources.create_source, "acme", "twice", plain)
     assert raises(SourceConflictError, again).status == 409
 
