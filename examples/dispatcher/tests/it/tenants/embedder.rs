@@ -7,17 +7,24 @@ use dispatch_api::Envelope;
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::{RouteChange, RouteTable, TenantRoutes};
-use dispatcher::store::NewHook;
+use dispatcher::store::{NewHook, Settings};
 use dispatcher::{Config, Store};
 use sink_testkit::doubles::RecordingSink;
 use tokio::time::Instant;
 
+use super::fixture::Host;
 use crate::support::stores::{on_both_stores, store_url};
 use crate::support::{Workplace, server_with, sqs_sink, stored_bodies};
 use crate::wait::{HANG_TIMEOUT, until};
 
+struct Program {
+    store: Store,
+    routes: Arc<TenantRoutes>,
+    engine: Dispatcher<Store>,
+}
+
 /// Stores a hook of each of these tenants, and returns a dispatcher that does not run yet.
-async fn accept(config: &str, tenants: &[&str]) -> (Store, Dispatcher<Store>) {
+async fn accept(config: &str, tenants: &[&str]) -> Program {
     let services = HostServices::new().with_environment(|_| None);
     let mut config = Config::parse(config, &Registry::linked().unwrap(), services).unwrap();
     config.settings.route_patience = Duration::from_secs(1);
@@ -33,13 +40,22 @@ async fn accept(config: &str, tenants: &[&str]) -> (Store, Dispatcher<Store>) {
     }
 
     let outbox = Arc::new(store.clone());
-    let engine = Dispatcher::new(outbox, routes, config.services, config.settings);
-    (store, engine)
+    let engine = Dispatcher::new(
+        outbox,
+        Arc::clone(&routes),
+        config.services,
+        config.settings,
+    );
+    Program {
+        store,
+        routes,
+        engine,
+    }
 }
 
 /// Accepts a hook of each of these tenants, and runs until the store has these counts.
 pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64) {
-    let (store, engine) = accept(config, tenants).await;
+    let Program { store, engine, .. } = accept(config, tenants).await;
     let stop = Stop::new();
     let settled = async {
         let has_counts = async || (store.counts().pending, store.counts().dead) == (pending, dead);
@@ -51,9 +67,19 @@ pub(super) async fn run(config: &str, tenants: &[&str], pending: i64, dead: i64)
     store.close().await.unwrap();
 }
 
-fn store_in(workplace: &Workplace) -> String {
+fn store_in(workplace: &Workplace, url: &str) -> String {
     let folder = workplace.path("");
-    store_url().replace("sqlite:", &format!("sqlite:{}", folder.display()))
+    url.replace("sqlite:", &format!("sqlite:{}", folder.display()))
+}
+
+fn store_settings(workplace: &Workplace, services: &HostServices) -> Settings {
+    let config = format!(
+        "store.url = '{}'\nsinks.main.kind = 'log'\n\
+         sources.shop = {{ verify.type = 'none', sinks = ['main'] }}",
+        store_in(workplace, &store_url())
+    );
+    let config = Config::parse(&config, &Registry::linked().unwrap(), services.clone());
+    config.unwrap().store.unwrap()
 }
 
 async fn backlogs_follow_the_changes_between_two_runs() {
@@ -61,7 +87,7 @@ async fn backlogs_follow_the_changes_between_two_runs() {
         server_with(&["main", "old", "new"]).await,
         Workplace::new(""),
     );
-    let store = store_in(&workplace);
+    let store = store_in(&workplace, &store_url());
     let config = |rest: &str| {
         let sinks = ["main", "old", "new"]
             .map(|name| format!("[sinks.{name}]\n{}", sqs_sink(&sqs.queue_url(name))));
@@ -81,13 +107,7 @@ async fn backlogs_follow_the_changes_between_two_runs() {
 
 async fn a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_one() {
     let (workplace, services) = (Workplace::new(""), HostServices::new());
-    let config = format!(
-        "store.url = '{}'\nsinks.main.kind = 'log'\n\
-         sources.shop = {{ verify.type = 'none', sinks = ['main'] }}",
-        store_in(&workplace)
-    );
-    let config = Config::parse(&config, &Registry::linked().unwrap(), services.clone());
-    let settings = config.unwrap().store.unwrap();
+    let settings = store_settings(&workplace, &services);
 
     // All sinks have one name.
     let [shared, late, removed] = [(); 3].map(|()| RecordingSink::new());
@@ -140,7 +160,7 @@ async fn a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_
 
 async fn a_hook_that_is_stored_before_the_dispatcher_runs_follows_no_earlier_move() {
     let (sqs, workplace) = (server_with(&["main", "own"]).await, Workplace::new(""));
-    let store = store_in(&workplace);
+    let store = store_in(&workplace, &store_url());
     let config = |shared: &str, tenants: &str| {
         let [main, own] = ["main", "own"].map(|queue| sqs_sink(&sqs.queue_url(queue)));
         format!(
@@ -153,15 +173,86 @@ async fn a_hook_that_is_stored_before_the_dispatcher_runs_follows_no_earlier_mov
     run(&config("main", "tenants.acme = {}"), &[], 0, 0).await;
 
     // The tenant has its sink again, but the program stops before its dispatcher runs.
-    let (early, _) = accept(&with_own, &["acme"]).await;
-    early.close().await.unwrap();
+    let early = accept(&with_own, &["acme"]).await;
+    early.store.close().await.unwrap();
     // A hook for the shared sink is not mistaken for a tenant's, although that sink is renamed.
     run(&config("renamed", ""), &["undeclared"], 0, 1).await;
 
     assert_eq!(stored_bodies(&sqs, "main"), ["undeclared"]);
 }
 
+async fn hooks_that_are_stored_before_the_dispatcher_runs_are_not_overtaken() {
+    let (workplace, services) = (Workplace::new(""), HostServices::new());
+    let settings = store_settings(&workplace, &services);
+
+    // The second run begins as if one hook was stored before the routes were recorded, and the next
+    // one between that moment and the first claim.
+    for stored_names in [["main"; 2], ["(unrecorded) main", "main"]] {
+        let store = Store::open(&settings, &services).await.unwrap();
+        for name in stored_names {
+            let hook = services.new_envelope("shop", name).with_tenant("acme");
+            store
+                .keep(NewHook::new(hook, vec![name.into()]))
+                .await
+                .unwrap();
+        }
+
+        let sink = RecordingSink::new();
+        let table = RouteTable::new().with_source("shop", [sink.named("main")], Default::default());
+        let (outbox, routes) = (Arc::new(store.clone()), Arc::new(TenantRoutes::new(table)));
+        let engine = Dispatcher::new(outbox, routes, services.clone(), Default::default());
+        let stop = Stop::new();
+        let application = async {
+            sink.wait_for(stored_names.len()).await;
+            stop.by(Instant::now() + HANG_TIMEOUT);
+        };
+        tokio::join!(engine.run(stop.clone()), application);
+        store.close().await.unwrap();
+
+        let hooks = sink.hooks();
+        let bodies = hooks.iter().map(|it| it.body().as_ref());
+        assert_eq!(Vec::from_iter(bodies), stored_names.map(str::as_bytes));
+    }
+}
+
+async fn an_unreadable_body_does_not_reach_a_filtered_sink_that_is_not_active() {
+    let mut host = Host::start("").await;
+    host.stop().await;
+    let sink = sqs_sink(&host.sqs.queue_url("new"));
+    host.edit_file("[store]", &format!("[sinks.next]\n{sink}\n[store]"));
+    host.edit_file(
+        r#"["main"]"#,
+        "[{ name = 'next', filter.'json.account' = 'a' }]",
+    );
+
+    // The routes of the service stay active while a program embeds its store.
+    let config = host.workplace.read("dispatcher.toml");
+    let config = config.replace(&host.store, &store_in(&host.workplace, &host.store));
+    let Program {
+        store,
+        routes,
+        engine,
+    } = accept(&config, &[]).await;
+    let stop = Stop::new();
+    let application = async {
+        let hook = HostServices::new().new_envelope("shop", "not JSON");
+        let sinks = routes.route(&hook).unwrap().sinks;
+        store.keep(NewHook::new(hook, sinks)).await.unwrap();
+        until("the hook has ended", async || store.counts().dead == 1).await;
+        stop.by(Instant::now() + HANG_TIMEOUT);
+    };
+    tokio::join!(biased; engine.run(stop.clone()), application);
+    store.close().await.unwrap();
+
+    assert!(stored_bodies(&host.sqs, "new").is_empty());
+    host.resume().await;
+    let hooks = host.get("/v1/hooks?code=UnreadableBody").await;
+    assert_eq!(hooks["entries"].as_array().unwrap().len(), 1);
+}
+
 on_both_stores!(
+    an_unreadable_body_does_not_reach_a_filtered_sink_that_is_not_active,
+    hooks_that_are_stored_before_the_dispatcher_runs_are_not_overtaken,
     a_hook_that_is_stored_before_the_dispatcher_runs_follows_no_earlier_move,
     backlogs_follow_the_changes_between_two_runs,
     a_backlog_waits_for_a_tenant_that_is_loaded_late_but_not_for_a_removed_one,
