@@ -4,6 +4,7 @@ mod absence;
 mod breakers;
 mod containment;
 mod deduplication;
+mod exhaustion;
 mod failing;
 mod limits;
 mod namesakes;

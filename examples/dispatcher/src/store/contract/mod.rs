@@ -33,6 +33,7 @@ mod containment;
 mod delays;
 mod deliveries;
 mod encryption;
+mod exhaustion;
 mod filtered;
 pub(super) mod fixture;
 mod history;

@@ -123,9 +123,16 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) async fn start(store: Store, table: RouteTable) -> Self {
+        Self::start_with(store, table, DispatchSettings::default()).await
+    }
+
+    pub(super) async fn start_with(
+        store: Store,
+        table: RouteTable,
+        mut settings: DispatchSettings,
+    ) -> Self {
         let serving = Serving::start(&store, table).await;
         // Waiting for a route would hide the mistakes of a node that lags.
-        let mut settings = DispatchSettings::default();
         settings.route_patience = Duration::ZERO;
         let dispatcher = Arc::new(Dispatcher::new(
             Arc::new(store.clone()),

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
 use crate::support::stores::on_both_stores;
-use crate::support::{Ran, has, hooks, signal};
+use crate::support::{Ran, Workplace, has, hooks, one_queue, server_with, signal};
 use crate::tenants::fixture::{ACME, Host, REUSE_ACME};
 use crate::wait::until;
 
@@ -145,6 +145,30 @@ on_both_stores!(
     a_resumed_run_gives_nothing_to_the_next_tenant_with_a_name,
     rejected_lines_do_not_reach_the_next_tenant_with_a_name,
 );
+
+#[tokio::test]
+async fn an_outage_of_a_fifo_queue_costs_a_run_one_retry_limit() {
+    const HOOKS: usize = 40;
+    let server = server_with(&["hooks.fifo"]).await;
+    let outage = Fault::answer(Answer::error(ErrorCode::ServiceUnavailable));
+    server.fault(None, outage.always());
+    let config = one_queue(&server.queue_url("hooks.fifo"))
+        .replace("max_attempts = 4", "max_elapsed_ms = 2000")
+        .replace("base_ms = 1, max_ms = 20", "base_ms = 500, max_ms = 500");
+
+    let workplace = Workplace::new(&config);
+    let progress = ["--progress", "run.db"];
+    let ran = workplace.send(&hooks("acme", HOOKS), &progress).await;
+
+    assert_eq!(ran.status, 3, "{}", ran.stderr);
+    let lines = ran.json_lines();
+    assert_eq!(lines.len(), HOOKS);
+    // The first hook's batch may have held others, which then have two attempts.
+    let retried = lines
+        .iter()
+        .filter(|it| it["attempts"].as_u64().unwrap() > 2);
+    assert!(retried.count() <= 1, "{}", ran.stdout);
+}
 
 #[tokio::test]
 async fn the_progress_file_cannot_be_the_store_of_a_service() {
