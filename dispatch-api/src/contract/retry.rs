@@ -72,6 +72,9 @@ pub struct RetryPolicy {
     pub max_attempts: Option<NonZeroU32>,
     /// How long a message is retried, counted from its first attempt. The last attempt is made at
     /// the end of that time. Default 24 hours.
+    ///
+    /// A dispatcher counts from a hook's arrival instead, if the hook has waited behind one of its
+    /// ordering key that ran out of retries.
     pub max_elapsed: Duration,
     /// Whether each backoff varies by up to 20% in either direction, so that messages that failed
     /// together are not retried together. Default true.
@@ -127,6 +130,26 @@ impl RetryPolicy {
             _ => own,
         };
         Some(pause.min(left))
+    }
+
+    /// Returns the time from the first attempt to the last, if only backoffs without jitter pass
+    /// between them.
+    pub(crate) fn span(&self) -> Duration {
+        let Some(max_attempts) = self.max_attempts else {
+            return self.max_elapsed;
+        };
+
+        // A backoff doubles at most 32 times.
+        let backoffs = max_attempts.get() - 1;
+        let growing = backoffs.min(u32::BITS);
+        let backoff =
+            |earlier| exponential(self.base, self.max, NonZeroU32::MIN.saturating_add(earlier));
+        let constant = backoff(growing).saturating_mul(backoffs - growing);
+
+        let all = (0..growing)
+            .map(backoff)
+            .fold(constant, Duration::saturating_add);
+        all.min(self.max_elapsed)
     }
 
     fn own_backoff(&self, attempt: NonZeroU32, draw: Draw) -> Duration {
@@ -232,5 +255,23 @@ mod tests {
         assert_eq!(Draw::new(f64::NAN), Draw::new(0.0));
         assert_eq!(Draw::new(-3.0), Draw::new(0.0));
         assert_eq!(Draw::new(f64::INFINITY), Draw::new(1.0));
+    }
+
+    #[test]
+    fn a_schedule_spans_its_backoffs_or_its_time_limit() {
+        let day = 86_400_000;
+        for (attempts, millis) in [
+            (0, day),
+            (1, 0),
+            (4, 700),
+            (50, 11_509_500),
+            (u32::MAX, day),
+        ] {
+            let policy = RetryPolicy {
+                max_attempts: NonZeroU32::new(attempts),
+                ..RetryPolicy::default()
+            };
+            assert_eq!(policy.span(), Duration::from_millis(millis), "{attempts}");
+        }
     }
 }

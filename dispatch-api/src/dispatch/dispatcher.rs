@@ -41,6 +41,12 @@ use crate::support::stop::Stop;
 ///   your own, it delays all hooks of its tenant at that sink. Only hooks that were in the same
 ///   batch, or started together with it, can overtake it, and
 ///   [strict order](crate::routes::DeliveryOptions::ordered) prevents that too.
+/// - Once a hook has run out of retries at such a sink, its key is *exhausted* until one of its hooks
+///   succeeds. Each hook that waited is still tried at least once and in order, but is retried only for
+///   what remains of its own schedule, counted from its arrival. A failing key therefore holds about one
+///   retry limit's worth of hooks. With an [`Outbox`] of your own, the arrival is
+///   [`Envelope::received_at`](crate::Envelope::received_at), except in a
+///   [replay](super::DueDelivery::with_replay_id).
 /// - If your own outbox enforces strict order, a hook that waits for a retry during a swap can be
 ///   overtaken, unless the new sink has the old one's name in
 ///   [`Routed::sinks`](crate::routes::Routed::sinks).

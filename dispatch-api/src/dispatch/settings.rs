@@ -39,8 +39,6 @@ pub struct DispatchSettings {
     ///
     /// With `false`, only the retry policy schedules attempts, which suits a run whose caller waits
     /// for it to finish. A configuration error then dead-letters its hook even under strict order.
-    /// Without strict order, once a hook that blocks its ordering key has run out of retries, the
-    /// later hooks of that key get one attempt each until one succeeds.
     pub breaker: bool,
     /// How long a delivery waits for a sink, tenant or source that the routes lack, from when the
     /// dispatcher first misses it. Default 5 minutes.

@@ -14,6 +14,9 @@
 //! breaker opens again within 10 seconds of recovering, a round of 32 probes starts without a delay
 //! (Recovery). At most one fresh member's probe and one suspect's probe are in flight at a time.
 //!
+//! The last attempt of an exhausted key's hook uses up no probe of a round, or the key's backlog could
+//! grow faster than it is dead-lettered.
+//!
 //! While a breaker is open, a hook's backoff is at most 45 seconds, so that the next probe follows
 //! within a minute. This limit does not apply if the destination has requested a longer delay, or
 //! if the retry policy limits the number of attempts.
@@ -114,6 +117,8 @@ pub(in crate::dispatch) struct Evidence {
     pub(in crate::dispatch) is_config: bool,
     /// The error is a `Config` error without a grace period.
     pub(in crate::dispatch) is_final: bool,
+    /// The attempt was the last of a hook whose ordering key is exhausted.
+    pub(in crate::dispatch) is_overdue: bool,
     /// The hook's retry policy limits the number of its attempts.
     pub(in crate::dispatch) has_attempt_limit: bool,
     /// The shortest delay that a breaker may open with.
@@ -231,6 +236,7 @@ impl Breaker {
         let is_same_hook = |known: &Evidence| known.hook == hook && !stands_for_others;
         let mut known = self.failures.iter();
         match self.open {
+            Some(_) if evidence.is_overdue => false,
             Some(open) => open.until <= departed && !known.any(is_same_request),
             None => {
                 !self.has_succeeded_since(failing_since.unwrap_or(departed))

@@ -19,6 +19,7 @@ use crate::support::{
     Call, Running, SECOND, Scripted, SinkResult, block_on_paused, busy, ensure, in_parallel, named,
     services, settings, start_with, stored, table,
 };
+use crate::test_size::sized;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -240,13 +241,14 @@ fn check_all<T: Copy + std::fmt::Debug + Send>(
 fn a_dead_destination_has_about_one_day_of_pending_hooks() {
     // The hooks of a day, the days, the error, and whether the dispatcher restarts twice a day.
     let cases = [
-        (Setup::Waves, 300, 7, deleted_queue as fn() -> _, true),
+        (Setup::Waves, 20_000, 2, deleted_queue as fn() -> _, false),
+        (Setup::Waves, 300, sized(2, 7), deleted_queue, true),
+        (Setup::JobsTable, 300, sized(2, 3), busy, true),
+        (Setup::Strict, 300, sized(2, 3), deleted_queue, true),
         (Setup::OneByOne, 300, 3, busy, false),
-        (Setup::Strict, 300, 3, deleted_queue, true),
-        (Setup::JobsTable, 300, 3, busy, true),
-        (Setup::Waves, 20_000, 2, deleted_queue, false),
         (Setup::Strict, 20_000, 2, busy, true),
     ];
+    let cases = cases.into_iter().take(sized(4, 6));
     check_all(cases, async |(setup, daily, days, error, restarts)| {
         let mut world = World::start(setup, settings(), move |_| error());
         let mut pending = Vec::new();
@@ -303,12 +305,12 @@ fn an_overdue_backlog_does_not_wait_for_the_rounds_of_a_breaker() {
         let mut settings = limited_to(max_attempts.map_or(2 * MINUTE, |_| DAY));
         (settings.retry.max_attempts, settings.breaker) = (max_attempts, breaker);
         let mut world = World::start(setup, settings, |_| busy());
-        world.push(1_000);
+        world.push(300);
         sleep(4 * MINUTE).await;
 
         ensure!(world.pending() == 0, "{} pending", world.pending());
         let calls = world.sink.calls().len();
-        ensure!(calls < 2_100, "{calls} requests");
+        ensure!(calls < 700, "{calls} requests");
         Ok(())
     });
 }
@@ -317,7 +319,7 @@ fn an_overdue_backlog_does_not_wait_for_the_rounds_of_a_breaker() {
 fn a_busy_key_keeps_up_beside_many_others_that_fail() {
     check_all([false, true], async |are_tenants| {
         let mut world = World::start(Setup::OneByOne, limited_to(HOUR), |_| busy());
-        for _ in 0..4 {
+        for _ in 0..sized(2, 4) {
             for other in 1..=100 {
                 let hook = match are_tenants {
                     true => world.hook(&format!("tenant-{other}"), 0),

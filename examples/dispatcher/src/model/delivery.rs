@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::dispatch::Tries;
 use dispatch_api::message::EnvelopeId;
@@ -55,6 +56,8 @@ pub struct Key {
     pub(crate) is_head: bool,
     /// It was a head that had failed, and others were parked behind it.
     pub(crate) has_followers: bool,
+    /// How long it had been due when it was claimed. An untried delivery is due from its arrival.
+    pub(crate) waited: Duration,
 }
 
 impl Key {
@@ -65,6 +68,7 @@ impl Key {
             is_ordered: false,
             is_head: false,
             has_followers: false,
+            waited: Duration::ZERO,
         }
     }
 }

@@ -74,7 +74,9 @@ impl Transition {
             entry,
             annotations: routed.and_then(|hook| request::annotations(hook, None)),
             key_effect: match key_effect(ended) {
-                KeyEffect::Release if !delivery.key.is_head => KeyEffect::None,
+                KeyEffect::Release | KeyEffect::Exhaust(_) if !delivery.key.is_head => {
+                    KeyEffect::None
+                }
                 effect => effect.clone(),
             },
             ..Self::release(

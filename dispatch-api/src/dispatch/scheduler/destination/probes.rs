@@ -38,7 +38,7 @@ impl<T> Destination<T> {
                 !self.outage.prefers(tenant, lane),
                 std::cmp::Reverse(lane.breaker.last_success()),
             );
-            match lane.is_suspect(now) {
+            match lane.probes_as_suspect(now) {
                 true => suspects.push((rank, Arc::clone(tenant))),
                 false => fresh.push((rank, Arc::clone(tenant))),
             }
@@ -99,7 +99,7 @@ impl<T> Destination<T> {
 
         for (tenant, lane) in &self.lanes {
             let own = windows.tenants.get(tenant).copied();
-            let is_suspect = lane.is_suspect(now);
+            let is_suspect = lane.probes_as_suspect(now);
             let may_probe = match is_suspect {
                 true => admits_suspect && !lane.has_ready(),
                 false => lane.is_idle(),

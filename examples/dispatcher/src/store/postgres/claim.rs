@@ -1,5 +1,7 @@
 //! Runs the statements of a claim, as [`crate::store::claim`] plans them.
 
+use std::time::Duration;
+
 use dispatch_api::__private::NEWEST_RETRY_WINDOW;
 use dispatch_api::__private::prelude::*;
 use dispatch_api::Envelope;
@@ -122,6 +124,7 @@ fn decode(row: &Row, node: i64, lane: &Lane) -> Result<ClaimRow> {
     let key = Key {
         is_head: row.try_get("is_head")?,
         has_followers: row.try_get("has_followers")?,
+        waited: Duration::from_millis(row.try_get::<_, i64>("waited")?.unsigned_abs()),
         ..Key::new(hook, node)
     };
 

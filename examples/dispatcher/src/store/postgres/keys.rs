@@ -30,6 +30,7 @@ pub(super) struct KeyEffects {
     pub(super) lanes: HashSet<Lane>,
     pub(super) blocking: Vec<Settled>,
     pub(super) releasing: Vec<Settled>,
+    pub(super) exhausting: Vec<Settled>,
 }
 
 #[derive(Serialize)]
@@ -39,6 +40,7 @@ pub(super) struct Settled {
     hook: i64,
     node: i64,
     key: Option<String>,
+    first_at: Option<u64>,
 }
 
 impl KeyEffects {
@@ -50,10 +52,14 @@ impl KeyEffects {
                 hook: transition.key.hook,
                 node: transition.key.node,
                 key,
+                first_at: transition.tries.first_at,
             };
             match &transition.key_effect {
                 KeyEffect::Block(key) => effects.blocking.push(settled(Some(encoding.escape(key)))),
                 KeyEffect::Release => effects.releasing.push(settled(None)),
+                KeyEffect::Exhaust(key) => {
+                    effects.exhausting.push(settled(Some(encoding.escape(key))));
+                }
                 KeyEffect::None if transition.key.is_head => {}
                 KeyEffect::None => continue,
             }
@@ -63,7 +69,7 @@ impl KeyEffects {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.blocking.is_empty() && self.releasing.is_empty()
+        self.blocking.is_empty() && self.releasing.is_empty() && self.exhausting.is_empty()
     }
 }
 

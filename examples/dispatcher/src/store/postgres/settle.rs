@@ -270,7 +270,7 @@ impl Postgres {
         let keys = KeyEffects::of(transitions, self.0.encoding);
         let portion = Transition::release_portion(transitions) as i64;
 
-        let [_, _, _, _, moved, pending, _, _, _, next] = self
+        let [_, _, _, _, moved, pending, _, _, _, _, next] = self
             .transaction(
                 commit,
                 [
@@ -285,6 +285,8 @@ impl Postgres {
                     Query::new(&queries::MOVE, &[&settlements]).only_if(has_moves),
                     Query::new(&queries::SETTLE, &[&settlements, &MAX_FAILURES])
                         .only_if(!mixed.is_empty()),
+                    Query::new(&queries::EXHAUST_KEYS, &[&json(&keys.exhausting)])
+                        .only_if(!keys.exhausting.is_empty()),
                     Query::new(
                         &queries::SETTLE_DELIVERED,
                         &[

@@ -11,6 +11,7 @@
 //! - The `Gate` collects the claimed deliveries, and reports how many more the dispatcher accepts.
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use dispatch_api::__private::{NEWEST_RETRY_WINDOW, choose_retry};
 use dispatch_api::Envelope;
@@ -252,7 +253,9 @@ impl Writer {
             match envelope {
                 Ok(envelope) => {
                     self.lanes.claimed.insert(key, row.claimed(tenant));
+                    let waited = Duration::from_millis(round.now.abs_diff(row.due));
                     let mut delivery = row.into_delivery(envelope, sink.clone());
+                    delivery.key.waited = waited;
                     (delivery.key.is_head, delivery.key.has_followers) = (is_head, has_followers);
                     claim.push(delivery);
                     claimed += 1;

@@ -125,8 +125,24 @@ impl Writer {
             KeyEffect::Release if claimed().is_some() => {
                 self.leave_key_queue(hook, sink, portion, effects)
             }
+            KeyEffect::Exhaust(key) if claimed().is_some() => {
+                self.leave_key_queue(hook, sink, 0, effects)?;
+                self.pass_on_exhaustion(change, key)
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Begins the retry schedule of the key's new head, unless it has been tried.
+    fn pass_on_exhaustion(&self, ended: &Transition, key: &str) -> rusqlite::Result<()> {
+        let Some(head) = self.key_head(&ended.lane(), key)? else {
+            return Ok(());
+        };
+
+        let not_before = self.shared.clock.to_stored(ended.tries).first_at;
+        let not_before = not_before.unwrap_or_default().cast_signed();
+        let sql = "UPDATE deliveries SET first_at = max(due, ?3) WHERE hook = ?1 AND sink = ?2 AND attempts = 0";
+        execute(&self.db, sql, params![head, ended.sink, not_before]).map(drop)
     }
 
     /// A follower need not be parked yet: a claim does that if the follower becomes due.

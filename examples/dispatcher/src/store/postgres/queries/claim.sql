@@ -59,7 +59,7 @@ claimed AS (
 logged AS (
     INSERT INTO claim_log(node, hooks) SELECT $3, array_agg(hook) FROM claimed HAVING count(*) > 0)
 SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.grace_at, c.replay, c.origin, h.id, h.source, h.tenant, h.request, h.body,
-    c.has_key_queues,
+    greatest(now_ms() - c.due, 0) AS waited, c.has_key_queues,
     CASE WHEN c.has_key_queues THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head,
     CASE WHEN c.has_key_queues AND c.attempts > 0 THEN coalesce((
         SELECT true FROM key_queue head CROSS JOIN LATERAL (

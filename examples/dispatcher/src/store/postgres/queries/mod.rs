@@ -28,6 +28,7 @@ statements! {
     CHANGED_LANES: include_str!("changed_lanes.sql");
     ENTER_KEYS: include_str!("enter_keys.sql");
     ERASE_ENQUEUED: include_str!("erase_enqueued.sql");
+    EXHAUST_KEYS: include_str!("exhaust_keys.sql");
     EXPIRE_CHANGES: include_str!("expire_changes.sql");
     FOLD_TALLIES: include_str!("fold_tallies.sql");
     INSERT: include_str!("insert.sql");
