@@ -214,6 +214,11 @@ impl World {
     }
 }
 
+/// At the small size, a day and the retry limit last for two hours.
+fn scaled_hour() -> Duration {
+    sized(5 * MINUTE, HOUR)
+}
+
 fn deleted_queue() -> SinkResult {
     Err(SinkError::config("QueueDoesNotExist", ""))
 }
@@ -241,20 +246,26 @@ fn check_all<T: Copy + std::fmt::Debug + Send>(
 fn a_dead_destination_has_about_one_day_of_pending_hooks() {
     // The hooks of a day, the days, the error, and whether the dispatcher restarts twice a day.
     let cases = [
-        (Setup::Waves, 20_000, 2, deleted_queue as fn() -> _, false),
+        (
+            Setup::Waves,
+            sized(1_000, 20_000),
+            2,
+            deleted_queue as fn() -> _,
+            false,
+        ),
         (Setup::Waves, 300, sized(2, 7), deleted_queue, true),
         (Setup::JobsTable, 300, sized(2, 3), busy, true),
         (Setup::Strict, 300, sized(2, 3), deleted_queue, true),
         (Setup::OneByOne, 300, 3, busy, false),
         (Setup::Strict, 20_000, 2, busy, true),
     ];
-    let cases = cases.into_iter().take(sized(4, 6));
+    let (cases, day) = (cases.into_iter().take(sized(4, 6)), 24 * scaled_hour());
     check_all(cases, async |(setup, daily, days, error, restarts)| {
-        let mut world = World::start(setup, settings(), move |_| error());
+        let mut world = World::start(setup, limited_to(day), move |_| error());
         let mut pending = Vec::new();
         for _ in 0..days {
             for _ in 0..2 {
-                world.feed(daily / 2, DAY / 2).await;
+                world.feed(daily / 2, day / 2).await;
                 if restarts {
                     world.restart().await;
                 }
@@ -275,16 +286,16 @@ fn a_dead_destination_has_about_one_day_of_pending_hooks() {
 
 #[test]
 fn an_outage_dead_letters_only_the_hooks_that_it_outlasts_by_the_limit() {
-    // The outage in hours, and the dead letters at 12 hooks an hour.
-    let outages = [(23, 0, 0), (25, 11, 13)];
+    // The outage in hours, and the dead letters at four hooks an hour.
+    let (outages, hour) = ([(23, 0, 0), (25, 3, 5)], scaled_hour());
     let cases = SETUPS.map(|setup| outages.map(|outage| (setup, outage)));
     check_all(cases.concat(), async |(setup, (hours, least, most))| {
-        let script = move |call: &Call| match call.at < hours * HOUR {
+        let script = move |call: &Call| match call.at < hours * hour {
             true => busy(),
             false => stored(),
         };
-        let mut world = World::start(setup, settings(), script);
-        world.feed(12 * 26, 26 * HOUR).await;
+        let mut world = World::start(setup, limited_to(24 * hour), script);
+        world.feed(4 * 26, 26 * hour).await;
 
         world.assert_ended_in_order();
         let (pending, dead) = (world.pending(), world.dead().len());
@@ -317,21 +328,26 @@ fn an_overdue_backlog_does_not_wait_for_the_rounds_of_a_breaker() {
 
 #[test]
 fn a_busy_key_keeps_up_beside_many_others_that_fail() {
+    let hourly = sized(300, 1_000);
     check_all([false, true], async |are_tenants| {
         let mut world = World::start(Setup::OneByOne, limited_to(HOUR), |_| busy());
         for _ in 0..sized(2, 4) {
-            for other in 1..=100 {
+            for other in 1..=sized(10, 100) {
                 let hook = match are_tenants {
                     true => world.hook(&format!("tenant-{other}"), 0),
                     false => world.hook("acme", other),
                 };
                 world.insert(hook, None);
             }
-            world.feed(1_000, HOUR).await;
+            world.feed(hourly, HOUR).await;
         }
 
         println!("tenants: {are_tenants}: {} pending", world.pending());
-        ensure!(world.pending() < 1_400, "{} pending", world.pending());
+        ensure!(
+            world.pending() < hourly as usize * 14 / 10,
+            "{} pending",
+            world.pending()
+        );
         Ok(())
     });
 }

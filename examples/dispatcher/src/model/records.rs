@@ -236,7 +236,7 @@ pub(crate) struct BlockedKey {
     pub(crate) attempts: i64,
     pub(crate) code: Option<String>,
     pub(crate) reason: String,
-    /// The time of its first attempt.
+    /// When its retry schedule began, which is usually at its first attempt.
     pub(crate) since: Option<i64>,
     pub(crate) next_try_at: i64,
     /// The number of deliveries queued behind the hook, counted up to 10,000.

@@ -173,7 +173,7 @@ async fn an_outage_of_a_fifo_queue_costs_a_run_one_retry_limit() {
 #[tokio::test]
 async fn the_progress_file_cannot_be_the_store_of_a_service() {
     let config = "http.port = 0\nadmin.port = 0\nsinks.main.kind = 'log'\n[sources]";
-    let workplace = crate::support::Workplace::new(config);
+    let workplace = Workplace::new(config);
     let mut service = crate::support::service::Service::start(&workplace, &[]).await;
     signal(&service.child, "-TERM");
     service.child.wait().await.unwrap();
