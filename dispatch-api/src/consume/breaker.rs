@@ -151,6 +151,11 @@ impl Breaker {
         }
     }
 
+    /// Returns the ticket of the handler that started last.
+    pub(super) fn last_ticket(&self) -> Ticket {
+        self.last_ticket
+    }
+
     pub(super) fn is_open(&self) -> bool {
         matches!(self.state, State::Open { .. })
     }

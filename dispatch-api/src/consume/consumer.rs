@@ -58,13 +58,14 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. Without
 ///   prefetching, a handler is also reserved during its receive and, on a FIFO queue, its deletion.
 /// - Under a backlog, the consumer prefetches as many messages as its handlers finish in two round
-///   trips to the broker, and at most nine per handler. It prefetches none for handlers that take
-///   over a second, or, except on Kafka, if a message may have
-///   [fewer than three attempts](super::Properties::attempt_limit).
-///   If the handlers turn slow, a first delivery that has waited for five seconds is released to
-///   other consumers. That release, or a crash, costs a prefetched message one attempt. So does a
-///   shutdown whose deadline passes while every handler is busy. After such a release, or a throttled
-///   receive, prefetching pauses for five minutes.
+///   trips to the broker, and at most nine per handler. It aims at 8 MiB, but goes by the sizes of
+///   earlier messages, so allow memory for ten bodies per handler. It prefetches none for handlers
+///   that take over a second, or, except on Kafka, if a message may have
+///   [fewer than five attempts](super::Properties::attempt_limit).
+///   If the handlers turn slow, a message that has waited for five seconds is released to other
+///   consumers, provided that it keeps three attempts. That release, or a crash, costs a prefetched
+///   message one attempt. So does a shutdown whose deadline passes while every handler is busy. After
+///   such a release, or a throttled receive, prefetching pauses for five minutes.
 /// - An empty queue has one open receive. If the subscription has a
 ///   [limit per receive](super::Properties::max_receive), each prompt response with messages allows
 ///   one more, up to 64, and each poll that had to wait one fewer.
@@ -92,6 +93,34 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// - A group's retries and releases wait for its acknowledgements.
 /// - If a last attempt fails, the last attempts behind it are handled and settled first. Only the
 ///   deadline of a shutdown releases them unhandled.
+///
+/// # Failing keys
+///
+/// A retry holds back the later messages of its group, or *key*. If each of them had all its retry
+/// delays in turn, a key that always fails would fall behind until the broker deleted its messages.
+///
+/// A key is therefore *exhausted* from the failure of a last attempt until its next success. Each of its
+/// messages is tried at least once and in order, but is retried only for what remains of the *retry
+/// schedule*: the sum of the [retry delays](Self::retry_pause), counted from the message's arrival.
+/// After that, the message is dead-lettered at its next failure. On SQS, it uses up its remaining
+/// attempts without delays.
+///
+/// - This applies only while other keys succeed, so that an outage does not empty the queue into the
+///   dead letters. [Exempted](super::Received::exempt_from_breaker) results are no evidence. The failures
+///   of such a key do not open the circuit breaker.
+/// - It also applies to a message that has used half of the broker's
+///   [retention](super::Properties::retention).
+/// - It never applies while the breaker is open, and shortens only the delay of
+///   [`retry_later`](ConsumerSettings::retry_later) with this consumer's settings.
+/// - Each consumer finds the exhausted keys by itself, also after a restart.
+///
+/// # Outages
+///
+/// If the source [redelivers first](super::Properties::redelivers_first), as NATS and Kafka do, and
+/// attempts are limited, an outage does not use up the attempts of the whole backlog at once. While over
+/// three quarters of the new messages fail, only about 1,000 messages wait for a retry. Consumers that
+/// share the messages share this limit. Beyond it, they take a new message only when another has ended,
+/// or as a probe every five seconds. Exempted results do not count.
 ///
 /// # Circuit breaker
 ///

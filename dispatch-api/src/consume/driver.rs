@@ -275,21 +275,15 @@ impl<H: Handler> Driver<H> {
 
     fn report_health(&mut self) {
         let status = self.subscription.status();
+        self.deliveries()
+            .set_other_consumers(status.other_subscribers);
         let own_health = self.deliveries().health();
         self.own_health = own_health;
 
-        let health = match own_health {
-            _ if !self.outage.is_consuming() || status.is_stalled => ConsumerHealth::NotConsuming,
-            ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged
-                if status.has_pending_dead_letters || status.failed_acks > 0 =>
-            {
-                ConsumerHealth::SettlementsFailing
-            }
+        let health = match own_health.with_status(status) {
+            _ if !self.outage.is_consuming() => ConsumerHealth::NotConsuming,
             ConsumerHealth::Ok if *self.has_call_timed_out.borrow() => {
                 ConsumerHealth::NothingAcknowledged
-            }
-            ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged if status.is_blocked => {
-                ConsumerHealth::PartitionBlocked
             }
             health => health,
         };

@@ -1,17 +1,22 @@
 //! A consumer's health, as its receives, handlers and settlements show it.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::breaker::Breaker;
 use crate::contract::source::delivery::{Received, Settlement};
+use crate::contract::source::lease::Lease;
+use crate::contract::source::properties::Status;
 
 const MAX_FAILED_SETTLEMENTS: u64 = 3;
 const MAX_UNACKNOWLEDGED: u64 = 20;
+const MAX_LOST_LEASES: u64 = 3;
+/// Lost leases are forgotten if the same job could have run twice more, and this time has passed.
+const LOST_LEASE_MEMORY: Duration = Duration::from_secs(900);
 
-/// The health of a [`Consumer`](super::Consumer). If several problems apply, the first is reported,
-/// except that `PartitionBlocked` takes precedence over `NothingAcknowledged`.
-///
-/// Health does not cover lost [leases](super::Lease). If the source cannot extend a lease, a long
-/// job can run again and again while the health stays `Ok`. On SQS, a common cause is a missing
-/// permission for `sqs:ChangeMessageVisibility`, which the log reports.
+/// The health of a [`Consumer`](super::Consumer). If several problems apply, one is reported:
+/// the first three take precedence in their order, and `NothingAcknowledged` comes last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConsumerHealth {
@@ -31,10 +36,22 @@ pub enum ConsumerHealth {
     ///
     /// An [exempted](Received::exempt_from_breaker) message counts only once, and only among the 20.
     NothingAcknowledged,
-    /// A message that keeps failing holds back a partition. On Kafka, either the partition is paused
-    /// behind a record that is retried in place, or a record without a limit on its attempts has
-    /// failed three times. Other partitions are still consumed.
+    /// Failing messages hold back a partition's offset. Either a key has been failing for longer than
+    /// one [retry schedule](super::Consumer#failing-keys), or the partition is paused behind its
+    /// retries, or a record without a limit on its attempts has failed three times.
     PartitionBlocked,
+    /// Within the last 15 minutes, the source has found that the broker deleted messages unread. Only
+    /// a log, such as Kafka, shows this.
+    MessagesExpired,
+    /// One partition cannot be read. The others are still consumed.
+    PartitionUnreachable,
+    /// The broker withholds new messages, because retries fill its limit on unacknowledged ones. On
+    /// NATS, this is the consumer's `max_ack_pending`.
+    AckLimitReached,
+    /// Handlers have lost their [leases](super::Lease) three times, so a long job may run again and
+    /// again. On SQS, a common cause is a missing permission for `sqs:ChangeMessageVisibility`. This
+    /// ends when a handler keeps its lease for as long, or about 15 minutes after the last loss.
+    LeasesLost,
 }
 
 impl ConsumerHealth {
@@ -46,10 +63,41 @@ impl ConsumerHealth {
             Self::NotConsuming => "not_consuming",
             Self::BreakerOpen => "breaker_open",
             Self::SettlementsFailing => "settlements_failing",
-            Self::NothingAcknowledged => "nothing_acknowledged",
+            Self::MessagesExpired => "messages_expired",
+            Self::PartitionUnreachable => "partition_unreachable",
             Self::PartitionBlocked => "partition_blocked",
+            Self::AckLimitReached => "ack_limit_reached",
+            Self::LeasesLost => "leases_lost",
+            Self::NothingAcknowledged => "nothing_acknowledged",
         }
     }
+
+    /// Returns the first of this problem and those that a subscription reports.
+    pub(super) fn with_status(self, status: Status) -> Self {
+        let settlements_fail = status.has_pending_dead_letters || status.failed_acks > 0;
+        let problems = [
+            (Self::NotConsuming, status.is_stalled),
+            (Self::BreakerOpen, false),
+            (Self::SettlementsFailing, settlements_fail),
+            (Self::MessagesExpired, status.has_expired_messages),
+            (Self::PartitionUnreachable, status.has_unreachable_partition),
+            (Self::PartitionBlocked, status.is_blocked),
+            (Self::AckLimitReached, status.is_at_ack_limit),
+        ];
+        let first = problems
+            .into_iter()
+            .find(|(problem, applies)| *applies || *problem == self);
+        first.map_or(self, |(problem, _)| problem)
+    }
+}
+
+/// Leases that were lost one after another. Those of concurrent handlers count once.
+#[derive(Debug)]
+struct LostLeases {
+    count: u64,
+    latest: Instant,
+    /// How long the latest one's handler ran.
+    ran: Duration,
 }
 
 /// Counts consecutive bad results.
@@ -65,6 +113,7 @@ pub(super) struct Streaks {
     /// Consecutive failed acknowledgements. They are counted separately from other settlements,
     /// because a broker may permit retries and deny deletions.
     failed_acks: u64,
+    lost_leases: Option<LostLeases>,
 }
 
 impl Streaks {
@@ -88,6 +137,29 @@ impl Streaks {
         self.failures += u64::from(!is_exempt);
     }
 
+    /// Records the state of a lease at the end of a handler that ran for `ran`.
+    pub(super) fn lease_used(&mut self, lease: &Lease, ran: Duration, now: Instant) {
+        let earlier = self.lost_leases.as_ref();
+        if earlier.is_some_and(|it| now - it.latest < ran) {
+            return;
+        }
+
+        if lease.is_lost() {
+            let count = earlier.map_or(0, |it| it.count) + 1;
+            self.lost_leases = Some(LostLeases {
+                count,
+                latest: now,
+                ran,
+            });
+        } else {
+            self.lost_leases.take_if(|it| ran >= it.ran);
+        }
+    }
+
+    pub(super) fn advance(&mut self, now: Instant) {
+        (self.lost_leases).take_if(|it| now - it.latest > 2 * it.ran + LOST_LEASE_MEMORY);
+    }
+
     /// Records the settlement of a handled delivery.
     pub(super) fn settled(
         &mut self,
@@ -109,6 +181,8 @@ impl Streaks {
             ConsumerHealth::BreakerOpen
         } else if self.failed_settlements.max(self.failed_acks) >= MAX_FAILED_SETTLEMENTS {
             ConsumerHealth::SettlementsFailing
+        } else if (self.lost_leases.as_ref()).is_some_and(|it| it.count >= MAX_LOST_LEASES) {
+            ConsumerHealth::LeasesLost
         } else if breaker.is_bypassed()
             || self.has_dead_letter
             || self.unacknowledged >= MAX_UNACKNOWLEDGED

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::average::Average;
 use crate::contract::source::properties::{GroupOrder, Properties};
 
 /// The maximum number of open receives.
@@ -21,6 +22,10 @@ const MAX_IDLE: Duration = Duration::from_secs(1);
 /// A receive that takes longer than this has probably waited for its messages. A threshold that
 /// follows the measured latency would mistake a slower network for an idle queue.
 pub(super) const MAX_PROMPT: Duration = Duration::from_secs(1);
+
+/// A receive has waited for its message if it takes this much longer than two settlements. The margin
+/// allows for jitter, and for the transfer of the body.
+const RECEIVE_MARGIN: Duration = Duration::from_millis(100);
 
 /// When the next receive can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +53,10 @@ pub(super) struct Intake {
     window: usize,
     open: usize,
     reserved: usize,
-    /// The last response was full.
+    /// Whether the last response suggests that more messages are waiting.
     has_backlog: bool,
+    /// Unlike the time of a receive, it includes no wait for a message.
+    settlement_time: Average,
     /// When the free handlers stop waiting for a full receive.
     idle_until: Option<Instant>,
 }
@@ -69,6 +76,7 @@ impl Intake {
             open: 0,
             reserved: 0,
             has_backlog: false,
+            settlement_time: Average::default(),
             idle_until: None,
         }
     }
@@ -76,6 +84,10 @@ impl Intake {
     /// The number of messages that the open receives may return.
     pub(super) fn reserved(&self) -> usize {
         self.reserved
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.has_backlog
     }
 
     /// Whether no further receive can start until one has ended.
@@ -119,6 +131,13 @@ impl Intake {
         self.idle_until = Some(self.idle_until.map_or(until, |other| other.min(until)));
     }
 
+    pub(super) fn settlement_ended(&mut self, took: Duration) {
+        // A slower settlement has probably been retried.
+        if took <= MAX_PROMPT {
+            self.settlement_time.add(took);
+        }
+    }
+
     pub(super) fn receive_started(&mut self, max: NonZeroUsize) {
         self.open += 1;
         self.reserved += max.get();
@@ -133,7 +152,11 @@ impl Intake {
         took: Duration,
         now: Instant,
     ) {
-        self.close(max, received);
+        self.close(max);
+        // A response to a receive of one message is always full, so only its time shows a backlog.
+        let max_prompt = 2 * self.settlement_time.get().unwrap_or_default() + RECEIVE_MARGIN;
+        self.has_backlog = received >= max.get() && (received > 1 || took <= max_prompt);
+
         // The handlers of this response may soon be free too.
         self.idle_until.take_if(|until| *until <= now);
         if received == 0 {
@@ -143,7 +166,7 @@ impl Intake {
 
         // SQS can return a short response even under a backlog, so only the time shows whether a
         // poll had to wait. A full batch can be slow because of its size.
-        self.window = match took <= MAX_PROMPT || self.has_backlog && received > 1 {
+        self.window = match took <= MAX_PROMPT || self.has_backlog {
             true => MAX_WINDOW.min(self.window + 1),
             false => (self.window - 1).max(1),
         };
@@ -152,13 +175,13 @@ impl Intake {
     /// Records a failed receive, and leaves room to replace it: if its response was lost, its
     /// groups stay locked until it is repeated. If all receives fail, one replaces them.
     pub(super) fn receive_failed(&mut self, max: NonZeroUsize) {
-        self.close(max, 0);
+        self.close(max);
+        self.has_backlog = false;
         self.window = self.open + 1;
     }
 
-    fn close(&mut self, max: NonZeroUsize, received: usize) {
+    fn close(&mut self, max: NonZeroUsize) {
         self.open -= 1;
         self.reserved -= max.get();
-        self.has_backlog = received >= max.get();
     }
 }

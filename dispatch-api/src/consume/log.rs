@@ -35,7 +35,11 @@ pub struct LogObserver {
     breaker_open: RateLimitedLog,
     settlements_failing: RateLimitedLog,
     nothing_acknowledged: RateLimitedLog,
+    messages_expired: RateLimitedLog,
+    partition_unreachable: RateLimitedLog,
     partition_blocked: RateLimitedLog,
+    ack_limit_reached: RateLimitedLog,
+    leases_lost: RateLimitedLog,
     /// Whether a health problem has been logged and the recovery from it has not been logged yet.
     awaits_recovery: AtomicBool,
 }
@@ -137,6 +141,23 @@ impl Observer for LogObserver {
             ConsumerHealth::NothingAcknowledged => (
                 &self.nothing_acknowledged,
                 "the handler acknowledges nothing; messages are using up their attempts",
+            ),
+            ConsumerHealth::MessagesExpired => (
+                &self.messages_expired,
+                "the broker's retention has deleted messages that were never handled",
+            ),
+            ConsumerHealth::PartitionUnreachable => (
+                &self.partition_unreachable,
+                "a partition cannot be read, because its leader does not respond",
+            ),
+            ConsumerHealth::AckLimitReached => (
+                &self.ack_limit_reached,
+                "retries fill the broker's limit on unacknowledged messages, so it withholds new \
+                 ones; on NATS, raise the consumer's max_ack_pending",
+            ),
+            ConsumerHealth::LeasesLost => (
+                &self.leases_lost,
+                "handlers keep losing their leases, so their messages are handled again",
             ),
             ConsumerHealth::PartitionBlocked => (
                 &self.partition_blocked,

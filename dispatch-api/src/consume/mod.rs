@@ -1,5 +1,6 @@
 //! Consuming messages: queue sources, deliveries, and a consumer that runs a handler.
 
+mod average;
 mod batch_handler;
 mod batches;
 mod breaker;
@@ -7,6 +8,7 @@ pub(crate) mod consumer;
 mod deliveries;
 mod driver;
 mod failed_groups;
+mod failing_keys;
 mod fallible;
 mod followers;
 mod groups;
@@ -27,6 +29,7 @@ mod settlement_task;
 mod settling;
 mod shared;
 mod tally;
+mod waiting_retries;
 mod workers;
 
 pub use self::consumer::Consumer;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::average::{Average, SMOOTHING};
 use super::intake::MAX_PROMPT;
 use crate::contract::source::delivery::Received;
 use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
@@ -16,18 +17,15 @@ const MAX_PER_HANDLER: usize = 9;
 const MAX_BYTES: usize = 8 << 20;
 /// Slower handlers gain little, and another consumer could start their messages sooner.
 const MAX_HANDLER_TIME: Duration = Duration::from_secs(1);
-/// A prefetched message can lose an attempt without being handled, and must then still have a retry.
-const MIN_ATTEMPTS: u32 = 3;
+/// A prefetched message is released only if it keeps this many attempts.
+const KEPT_ATTEMPTS: u32 = 3;
+/// With fewer attempts, releases and restarts together dead-letter messages that have never failed.
+const MIN_ATTEMPTS: u32 = 5;
 /// Slow handlers and throttles are likely to recur.
 const PAUSE: Duration = Duration::from_secs(300);
 /// Concurrent receives that saturate the client lengthen the round trip, which would call for still more
 /// of them. Aiming at no more than this rate ends that feedback, which cost a quarter of the rate on SQS.
 const MAX_CONCURRENT_RATE: f64 = 10_000.0;
-/// A receive has waited for its message if it takes this much longer than two settlements. The margin
-/// allows for jitter, and for the transfer of the body.
-const RECEIVE_MARGIN: Duration = Duration::from_millis(100);
-/// A sample moves its average by this fraction of the difference.
-const SMOOTHING: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Prefetch {
@@ -37,10 +35,8 @@ pub(super) struct Prefetch {
     adds_receives: bool,
     /// `Unlimited` if a release uses no attempt.
     attempt_limit: AttemptLimit,
-    handler_time: Option<Duration>,
-    round_trip: Option<Duration>,
-    /// Unlike the time of a receive, it includes no wait for a message.
-    settlement_time: Option<Duration>,
+    handler_time: Average,
+    round_trip: Average,
     /// The size of the largest recent message.
     message_bytes: usize,
     /// The number of successes since the last sign that prefetching is useless or harmful. It limits
@@ -75,9 +71,8 @@ impl Prefetch {
             max: handlers.saturating_mul(per_handler),
             adds_receives: broker.max_receive.is_some(),
             attempt_limit,
-            handler_time: None,
-            round_trip: None,
-            settlement_time: None,
+            handler_time: Average::default(),
+            round_trip: Average::default(),
             message_bytes: 0,
             credit: 0,
             paused_until: None,
@@ -85,7 +80,9 @@ impl Prefetch {
     }
 
     pub(super) fn count(&self) -> usize {
-        let (Some(handler_time), Some(round_trip)) = (self.handler_time, self.round_trip) else {
+        let (Some(handler_time), Some(round_trip)) =
+            (self.handler_time.get(), self.round_trip.get())
+        else {
             return 0;
         };
         if handler_time > MAX_HANDLER_TIME || round_trip.is_zero() {
@@ -103,38 +100,40 @@ impl Prefetch {
         (needed.min(useful) as usize).min(self.credit).min(fitting)
     }
 
-    pub(super) fn handler_ended(&mut self, ran: Duration, has_succeeded: bool, now: Instant) {
-        self.handler_time = Some(smoothed(self.handler_time, ran));
-        if has_succeeded && self.paused_until.is_none_or(|until| until <= now) {
+    /// Records the end of a handler, with its message if it has succeeded.
+    pub(super) fn handler_ended(
+        &mut self,
+        ran: Duration,
+        handled: Option<&Received>,
+        now: Instant,
+    ) {
+        self.handler_time.add(ran);
+        if handled.is_some_and(|it| self.may_release(it))
+            && self.paused_until.is_none_or(|until| until <= now)
+        {
             self.credit = self.max.min(self.credit + 1);
         }
     }
 
-    pub(super) fn settlement_ended(&mut self, took: Duration) {
-        // A slower settlement has probably been retried.
-        if took <= MAX_PROMPT {
-            self.settlement_time = Some(smoothed(self.settlement_time, took));
-        }
-    }
-
     /// Records a response with `received` of the `requested` messages.
-    pub(super) fn receive_ended(&mut self, requested: usize, received: usize, took: Duration) {
+    pub(super) fn receive_ended(
+        &mut self,
+        requested: usize,
+        received: usize,
+        took: Duration,
+        has_backlog: bool,
+    ) {
         if received == 0 || took > MAX_PROMPT {
             return self.restart();
         }
 
         // A response that is not full may have waited for its messages.
-        self.round_trip = Some(match received >= requested {
-            true => smoothed(self.round_trip, took),
-            false => self.round_trip.map_or(took, |known| known.min(took)),
-        });
+        match received >= requested {
+            true => self.round_trip.add(took),
+            false => self.round_trip.limit(took),
+        }
         self.message_bytes -= self.message_bytes / SMOOTHING as usize;
 
-        let has_backlog = match requested {
-            // Such a response is always full.
-            1 => took <= 2 * self.settlement_time.unwrap_or_default() + RECEIVE_MARGIN,
-            _ => received >= requested,
-        };
         // Without a backlog, further receives would only wait, each on a connection of its own.
         if self.adds_receives && !has_backlog {
             self.restart();
@@ -143,18 +142,20 @@ impl Prefetch {
 
     pub(super) fn received(&mut self, message: &Received) {
         self.message_bytes = self.message_bytes.max(message.body().len());
-        // A crash would dead-letter a last attempt that is still waiting for a handler, so the
-        // prefetching ends one attempt earlier.
-        let next_attempt = message.redelivery_count().unwrap_or(1).saturating_add(1);
-        if self.attempt_limit.is_reached_by(next_attempt) {
+        // More such messages may follow, and would have to wait here if the handlers turned slow.
+        if !self.may_release(message) {
             self.restart();
         }
     }
 
-    /// Whether a waiting message may have been prefetched and released before, at the cost of an attempt.
-    pub(super) fn is_at_risk(&self, message: &Received) -> bool {
-        let is_costly = self.max > 0 && matches!(self.attempt_limit, AttemptLimit::Max(_));
-        is_costly && message.redelivery_count().is_some_and(|count| count > 1)
+    /// Whether a waiting message can spare the attempt that its release may cost.
+    pub(super) fn may_release(&self, message: &Received) -> bool {
+        let used = message.redelivery_count().unwrap_or(1);
+        match self.attempt_limit {
+            AttemptLimit::Unknown => used <= 1 && !message.is_last_attempt(),
+            AttemptLimit::Unlimited => true,
+            AttemptLimit::Max(attempts) => attempts.saturating_sub(used) >= KEPT_ATTEMPTS,
+        }
     }
 
     /// Ends the prefetching for a while, because it has cost attempts or met a throttle.
@@ -169,15 +170,17 @@ impl Prefetch {
     }
 }
 
-fn smoothed(average: Option<Duration>, sample: Duration) -> Duration {
-    average.map_or(sample, |it| it - it / SMOOTHING + sample / SMOOTHING)
-}
-
 #[cfg(test)]
 mod tests {
     use std::num::NonZeroUsize;
 
     use super::*;
+    use crate::consume::intake::Intake;
+    use crate::contract::source::lease::Lease;
+
+    fn message() -> Received {
+        Received::new("", "", Lease::unlimited())
+    }
 
     #[test]
     fn concurrent_receives_are_not_added_beyond_their_useful_rate() {
@@ -194,9 +197,9 @@ mod tests {
                 ..Properties::default()
             };
             let mut prefetch = Prefetch::new(broker, 64, true);
-            prefetch.receive_ended(10, 10, round_trip);
+            prefetch.receive_ended(10, 10, round_trip, true);
             for _ in 0..1_000 {
-                prefetch.handler_ended(handler_time, true, Instant::now());
+                prefetch.handler_ended(handler_time, Some(&message()), Instant::now());
             }
 
             let count = prefetch.count();
@@ -226,11 +229,22 @@ mod tests {
             };
             let requested = broker.max_receive.map_or(10, NonZeroUsize::get);
             let mut prefetch = Prefetch::new(broker, 10, true);
+            let mut intake = Intake::new(broker);
             let mut consume = |receive_ms, settlement_ms| {
-                prefetch.receive_ended(requested, received, Duration::from_millis(receive_ms));
+                let (max, took) = (
+                    NonZeroUsize::new(requested).unwrap(),
+                    Duration::from_millis(receive_ms),
+                );
+                intake.receive_started(max);
+                intake.receive_ended(max, received, took, Instant::now());
+                prefetch.receive_ended(requested, received, took, intake.has_backlog());
                 for _ in 0..received {
-                    prefetch.handler_ended(Duration::from_millis(1), true, Instant::now());
-                    prefetch.settlement_ended(Duration::from_millis(settlement_ms));
+                    prefetch.handler_ended(
+                        Duration::from_millis(1),
+                        Some(&message()),
+                        Instant::now(),
+                    );
+                    intake.settlement_ended(Duration::from_millis(settlement_ms));
                 }
             };
 

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use crate::contract::retry::{Draw, exponential, jittered};
+use crate::contract::retry::{Draw, all_backoffs, exponential, jittered};
 use crate::contract::source::delivery::{Received, Settlement};
 use crate::support::rate_limit::RateLimit;
 
@@ -87,6 +87,15 @@ impl ConsumerSettings {
         (received.id(), attempt).hash(&mut hasher);
         let draw = Draw::new(hasher.finish() as f64 / u64::MAX as f64);
         Settlement::RetryAfter(jittered(pause, draw).min(self.max_retry_pause))
+    }
+
+    /// Returns the sum of the delays between `max_attempts` attempts, without jitter.
+    pub(super) fn retry_schedule(&self, max_attempts: u32) -> Duration {
+        all_backoffs(
+            self.first_pause(max_attempts),
+            self.max_retry_pause,
+            max_attempts,
+        )
     }
 
     /// Returns the delay before the second of `max_attempts` attempts, where 0 means no known limit.

@@ -111,9 +111,7 @@ impl Settling {
             };
             let settling = match (disposition, settlement) {
                 (Disposition::Handled, Settlement::Ack) if may_defer => delivery.ack_deferred(),
-                (Disposition::Handled, _) | (_, Settlement::RetryAfter(_)) => {
-                    delivery.settle(settlement)
-                }
+                (Disposition::Handled, _) => delivery.settle(settlement),
                 (Disposition::GivenBack | Disposition::Abandoned, _) => delivery.give_back(),
             };
             tokio::select! {

@@ -135,21 +135,8 @@ impl RetryPolicy {
     /// Returns the time from the first attempt to the last, if only backoffs without jitter pass
     /// between them.
     pub(crate) fn span(&self) -> Duration {
-        let Some(max_attempts) = self.max_attempts else {
-            return self.max_elapsed;
-        };
-
-        // A backoff doubles at most 32 times.
-        let backoffs = max_attempts.get() - 1;
-        let growing = backoffs.min(u32::BITS);
-        let backoff =
-            |earlier| exponential(self.base, self.max, NonZeroU32::MIN.saturating_add(earlier));
-        let constant = backoff(growing).saturating_mul(backoffs - growing);
-
-        let all = (0..growing)
-            .map(backoff)
-            .fold(constant, Duration::saturating_add);
-        all.min(self.max_elapsed)
+        let backoffs = |attempts: NonZeroU32| all_backoffs(self.base, self.max, attempts.get());
+        (self.max_attempts).map_or(self.max_elapsed, |it| backoffs(it).min(self.max_elapsed))
     }
 
     fn own_backoff(&self, attempt: NonZeroU32, draw: Draw) -> Duration {
@@ -159,6 +146,19 @@ impl RetryPolicy {
             false => pause,
         }
     }
+}
+
+/// Returns the sum of the [`exponential`] backoffs between this number of attempts.
+pub(crate) fn all_backoffs(base: Duration, max: Duration, attempts: u32) -> Duration {
+    // A backoff doubles at most 32 times.
+    let backoffs = attempts.saturating_sub(1);
+    let growing = backoffs.min(u32::BITS);
+    let backoff = |earlier| exponential(base, max, NonZeroU32::MIN.saturating_add(earlier));
+
+    let constant = backoff(growing).saturating_mul(backoffs - growing);
+    (0..growing)
+        .map(backoff)
+        .fold(constant, Duration::saturating_add)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod last_attempts;
 mod receives;
 mod releases;
 mod results;
+mod verdicts;
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -31,14 +32,17 @@ use self::last_attempts::Shutdown;
 use super::batches::Batches;
 use super::breaker::Breaker;
 use super::failed_groups::FailedGroups;
+use super::failing_keys::FailingKeys;
 use super::followers::Followers;
 use super::groups::Groups;
 use super::health::{ConsumerHealth, Streaks};
 use super::intake::{Intake, Next};
 use super::prefetch::Prefetch;
+use super::settings::ConsumerSettings;
 use super::settling::{Disposition, Retry, Settling};
 use super::shared::Shared;
 use super::tally::Tally;
+use super::waiting_retries::WaitingRetries;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
 use crate::support::rate_limit::TokenBucket;
@@ -66,6 +70,7 @@ pub(super) struct Sleep {
 }
 
 pub(super) struct Deliveries {
+    settings: ConsumerSettings,
     concurrency: NonZeroUsize,
     broker: Properties,
     /// The limit on attempts that the plan has set, for a source that does not report it.
@@ -79,6 +84,8 @@ pub(super) struct Deliveries {
     followers: Option<Arc<Followers>>,
     batches: Batches,
     failed_groups: FailedGroups,
+    failing_keys: FailingKeys,
+    waiting_retries: WaitingRetries,
     ready: VecDeque<Ready>,
     /// When to look for prefetched deliveries that have waited too long.
     review_at: Option<Instant>,
@@ -120,6 +127,7 @@ impl Deliveries {
     ) -> Self {
         let (settings, broker, now) = (&consumer.settings, normalized(broker), Instant::now());
         Self {
+            settings: settings.clone(),
             concurrency: settings.concurrency,
             broker,
             planned_attempts,
@@ -132,6 +140,8 @@ impl Deliveries {
             followers: consumer.followers.clone(),
             batches: Batches::default(),
             failed_groups: FailedGroups::default(),
+            failing_keys: FailingKeys::default(),
+            waiting_retries: WaitingRetries::default(),
             ready: VecDeque::new(),
             review_at: None,
             held: VecDeque::new(),
@@ -171,7 +181,18 @@ impl Deliveries {
     }
 
     pub(super) fn health(&self) -> ConsumerHealth {
-        self.streaks.health(&self.breaker)
+        // A log's offset cannot advance past a failing key.
+        let holds_offset = self.broker.order.is_log() && self.failing_keys.has_persistent();
+        match self.streaks.health(&self.breaker) {
+            ConsumerHealth::Ok | ConsumerHealth::NothingAcknowledged if holds_offset => {
+                ConsumerHealth::PartitionBlocked
+            }
+            health => health,
+        }
+    }
+
+    pub(super) fn set_other_consumers(&mut self, count: usize) {
+        self.waiting_retries.set_other_consumers(count);
     }
 
     fn max_attempts(&self) -> Option<u32> {
@@ -183,6 +204,9 @@ impl Deliveries {
 
     /// Applies the timers that have expired.
     pub(super) fn advance(&mut self, now: Instant) {
+        self.streaks.advance(now);
+        self.failing_keys.advance(now);
+        self.waiting_retries.advance(now);
         self.settle_lost();
         let probes = self.breaker.advance(now);
         self.settle_held(probes, now);
@@ -201,6 +225,7 @@ impl Deliveries {
         let timers = [
             next_token,
             self.breaker.next_timer(),
+            self.waiting_retries.next_timer(),
             self.review_at,
             self.next_interruption(),
         ];

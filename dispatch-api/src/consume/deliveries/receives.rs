@@ -102,14 +102,17 @@ impl Deliveries {
         let occupied = self.handlers + self.settling_groups;
         let free = |limit: usize| limit.saturating_sub(occupied);
         let (handlers, ready) = (self.concurrency.get(), self.ready.len());
-        match self.breaker.permit(self.held.len()) {
+        let room = match self.breaker.permit(self.held.len()) {
             Permit::Unlimited => {
                 let with_prefetch = free(handlers.saturating_add(prefetched)).saturating_sub(ready);
                 (free(handlers).saturating_sub(ready)).max(with_prefetch.min(below_limit))
             }
             Permit::Probe => free(handlers).min(1).saturating_sub(ready),
             Permit::Nothing => 0,
-        }
+        };
+
+        let in_outage = self.waiting_retries.room(self.handlers + ready);
+        in_outage.map_or(room, |limit| room.min(limit))
     }
 
     pub(in crate::consume) fn receive_started(&mut self, max: NonZeroUsize) {
@@ -125,8 +128,9 @@ impl Deliveries {
     ) {
         self.intake
             .receive_ended(max, deliveries.len(), took, Instant::now());
+        let has_backlog = self.intake.has_backlog();
         self.prefetch
-            .receive_ended(max.get(), deliveries.len(), took);
+            .receive_ended(max.get(), deliveries.len(), took, has_backlog);
         self.accept(deliveries);
     }
 
@@ -148,6 +152,7 @@ impl Deliveries {
         for delivery in deliveries {
             self.tally.report.received += 1;
             self.breaker.received();
+            self.waiting_retries.received();
             self.prefetch.received(delivery.received());
             self.admit(delivery, now);
         }

@@ -32,30 +32,8 @@ impl Deliveries {
             self.give_back_from(&name, waiting);
         }
 
-        let (at_risk, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ready)
-            .into_iter()
-            .partition(|ready| self.prefetch.is_at_risk(ready.delivery.received()));
-        for ready in others {
+        for ready in std::mem::take(&mut self.ready) {
             self.give_back_ready(ready);
-        }
-        self.give_back_gradually(at_risk);
-    }
-
-    /// Makes as many messages visible each second as there are handlers. If they returned together,
-    /// the next consumer would prefetch them too, and a rolling restart could use all their attempts.
-    fn give_back_gradually(&mut self, deliveries: Vec<Ready>) {
-        for (index, ready) in deliveries.into_iter().enumerate() {
-            let delay = Duration::from_secs(1 + (index / self.concurrency) as u64);
-            self.settle(Settling {
-                received: ready.delivery.received().clone(),
-                delivery: ready.delivery,
-                group: None,
-                disposition: Disposition::GivenBack,
-                settlement: Settlement::RetryAfter(delay),
-            });
-            if let Some(name) = ready.group {
-                self.continue_group(name, Instant::now());
-            }
         }
     }
 
@@ -70,8 +48,7 @@ impl Deliveries {
         }
     }
 
-    /// Releases the prefetched deliveries that have waited too long. Only a first delivery is
-    /// released, so that a message loses at most one attempt in this way.
+    /// Releases the prefetched deliveries that have waited too long, if they can spare an attempt.
     pub(super) fn review_prefetched(&mut self, now: Instant) {
         if self.review_at.take_if(|at| *at <= now).is_none() {
             return;
@@ -81,9 +58,8 @@ impl Deliveries {
         if self.handlers == self.concurrency.get() && self.intake.reserved() == 0 {
             for ready in std::mem::take(&mut self.ready) {
                 let received = ready.delivery.received();
-                let is_first = received.redelivery_count().is_none_or(|count| count <= 1);
                 let is_overdue = now - ready.since >= MAX_PREFETCHED_WAIT;
-                if is_overdue && is_first && !received.is_last_attempt() {
+                if is_overdue && self.prefetch.may_release(received) {
                     self.prefetch.pause(now);
                     self.breaker
                         .released(received, self.broker.retries_as_copies);

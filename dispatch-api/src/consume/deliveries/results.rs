@@ -6,7 +6,6 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Deliveries, Handled};
-use crate::consume::breaker::{Identity, Verdict};
 use crate::consume::settling::{Disposition, Done, Group, Retry};
 use crate::contract::source::delivery::Settlement;
 use crate::contract::source::properties::GroupOrder;
@@ -16,11 +15,11 @@ use crate::contract::source::properties::GroupOrder;
 const STOP_MARGIN: Duration = Duration::from_secs(1);
 
 impl Deliveries {
-    pub(in crate::consume) fn handler_ended(&mut self, handled: Handled, now: Instant) {
+    pub(in crate::consume) fn handler_ended(&mut self, mut handled: Handled, now: Instant) {
         self.handlers -= 1;
         self.handled_last_attempts -= usize::from(handled.started.received.is_last_attempt());
         self.active -= 1;
-        let is_failure = self.judge(&handled, now);
+        let is_failure = self.judge(&mut handled, now);
         let ran = handled.ran;
         let mut settling = handled.into_settling();
         let is_ack = settling.settlement == Settlement::Ack;
@@ -75,45 +74,6 @@ impl Deliveries {
         }
     }
 
-    /// Records what a result says about the handler. Returns whether the breaker counts a failure.
-    fn judge(&mut self, handled: &Handled, now: Instant) -> bool {
-        let Handled {
-            started,
-            settlement,
-            ran,
-        } = handled;
-        let is_exempt = started.received.take_exemption();
-        let verdict = match settlement {
-            _ if is_exempt => Verdict::Inconclusive,
-            None | Some(Settlement::Drop) => Verdict::Inconclusive,
-            Some(Settlement::Ack) => Verdict::Success,
-            Some(Settlement::Retry | Settlement::RetryAfter(_)) => Verdict::Failure(Identity::of(
-                &started.received,
-                self.broker.retries_as_copies,
-            )),
-        };
-        let is_failure = matches!(verdict, Verdict::Failure(_));
-
-        if let Some(settlement) = *settlement {
-            self.streaks
-                .handler_ended(&started.received, settlement, is_exempt);
-            self.prefetch
-                .handler_ended(*ran, settlement == Settlement::Ack, now);
-        }
-
-        let others_succeed = match &started.group {
-            Some(Group::Handling(name) | Group::Batched(name)) if self.broker.order.is_locked() => {
-                self.failed_groups.record(name, &verdict)
-            }
-            _ => false,
-        };
-        self.breaker.finish(started.ticket, verdict, now);
-        if others_succeed {
-            self.breaker.probe_only();
-        }
-        is_failure
-    }
-
     /// Plans the release of a batch's failed delivery, and of those behind it. From then on, the
     /// broker's lock keeps the group in order.
     fn fail_batch(&mut self, name: &Bytes, retry: Retry) {
@@ -153,7 +113,23 @@ impl Deliveries {
         let is_protected = retry.is_failure && !retry.received().is_last_attempt();
         match is_protected && self.holds_failures() {
             true => self.hold(retry),
-            false => self.settle(retry.settling),
+            false => {
+                if is_protected {
+                    self.count_retry(&retry);
+                }
+                self.settle(retry.settling);
+            }
+        }
+    }
+
+    fn count_retry(&mut self, retry: &Retry) {
+        // Without a limit on attempts, an outage dead-letters nothing.
+        if let Settlement::RetryAfter(delay) = retry.settling.settlement
+            && self.broker.redelivers_first
+            && self.max_attempts().is_some()
+        {
+            let is_new = retry.received().redelivery_count() == Some(1);
+            (self.waiting_retries).retried(is_new, delay, retry.delayed_from);
         }
     }
 
@@ -206,7 +182,7 @@ impl Deliveries {
         self.has_failed_settlement |= !done.is_settled;
         self.tally.record(&done, now);
         if done.is_settled {
-            self.prefetch.settlement_ended(now - done.started_at);
+            self.intake.settlement_ended(now - done.started_at);
         }
 
         // One rebalance fails many overlapping acks, and no later one may come to end the alarm.
@@ -232,12 +208,12 @@ impl Deliveries {
             }
         };
 
-        // A copy goes behind the group's waiting deliveries, so those can stay. A source that does not
-        // overlap acks may rely on their release instead, to retry a message in place.
-        let is_copied = self.broker.retries_as_copies
+        // Neither a copy nor a dead letter returns ahead of the group's waiting deliveries, so those
+        // can stay. A source that does not overlap acks may rely on their release instead.
+        let has_left = (self.broker.retries_as_copies || done.received.is_last_attempt())
             && self.broker.order == GroupOrder::OverlappingLog
             && done.disposition == Disposition::Handled;
-        if !done.is_settled || done.settlement.brings_it_back() && !is_copied {
+        if !done.is_settled || done.settlement.brings_it_back() && !has_left {
             let receives = self.started_receives;
             let behind = self.groups.restart(&name, &done.received, receives);
             self.give_back(Some(&name), behind);

@@ -106,6 +106,13 @@ pub trait Delivery: fmt::Debug + Send + 'static {
     async fn ack_deferred(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Ack).await
     }
+
+    /// Makes this delivery the message's [last attempt](Received::is_last_attempt), if the source
+    /// itself decides when to dead-letter a message. The default does nothing.
+    ///
+    /// The [`Consumer`](crate::consume::Consumer#failing-keys) calls this before it retries an old
+    /// message of a failing key. If the message keeps its attempts, they follow without delays.
+    fn make_last_attempt(&mut self) {}
 }
 
 impl dyn Delivery {
@@ -168,6 +175,7 @@ struct Inner {
     redelivery_count: Option<u32>,
     is_last_attempt: bool,
     sent_at: Option<SystemTime>,
+    age: Option<Duration>,
     lease: Lease,
     marks: Arc<Marks>,
     /// Whether the consumer has already logged that this message was dropped. If so, a
@@ -202,6 +210,7 @@ impl Received {
                 redelivery_count: None,
                 is_last_attempt: false,
                 sent_at: None,
+                age: None,
                 lease,
                 marks: Arc::default(),
                 is_drop_logged: false,
@@ -265,6 +274,16 @@ impl Received {
     #[must_use]
     pub fn with_sent_at(mut self, sent_at: Option<SystemTime>) -> Self {
         self.inner().sent_at = sent_at;
+        self
+    }
+
+    /// Sets the message's age at this delivery, as the broker's
+    /// [retention](crate::consume::Properties::retention) counts it. A source with groups should set
+    /// it, because a consumer bounds the lag of a [failing key](crate::consume::Consumer#failing-keys)
+    /// by it.
+    #[must_use]
+    pub fn with_age(mut self, age: Option<Duration>) -> Self {
+        self.inner().age = age;
         self
     }
 
@@ -345,6 +364,13 @@ impl Received {
     #[must_use]
     pub fn sent_at(&self) -> Option<SystemTime> {
         self.inner.sent_at
+    }
+
+    /// Returns how long the message had been in the queue at this delivery. SQS FIFO queues and Kafka
+    /// report it.
+    #[must_use]
+    pub fn age(&self) -> Option<Duration> {
+        self.inner.age
     }
 
     /// Returns the lease, which says how long this receiver has exclusive use of the message.

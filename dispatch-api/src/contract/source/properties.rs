@@ -1,6 +1,7 @@
 //! What a subscription tells its consumer: constant properties, and its present status.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 /// The properties of a [`Subscription`](super::Subscription), which do not change while it is open.
 ///
@@ -26,6 +27,11 @@ pub struct Properties {
     /// If so, a delivery that the [circuit breaker](crate::consume::Consumer#circuit-breaker) holds
     /// does not block its group, and the breaker recognizes a copy by its body.
     pub retries_as_copies: bool,
+    /// Whether a retry that is due is delivered before any new message. Default false.
+    ///
+    /// If so, a consumer [limits the retries](crate::consume::Consumer#outages) that wait during an
+    /// outage, and the source can allow many more of them.
+    pub redelivers_first: bool,
     /// The most deliveries that one receive can return. If there is such a limit, a consumer runs
     /// several receives concurrently under a backlog, except on a [log](GroupOrder::Log). The source
     /// must then also implement [`begin_shutdown`](super::Subscription::begin_shutdown).
@@ -34,8 +40,14 @@ pub struct Properties {
     /// How often a message is delivered before it is dead-lettered. Default: `Unknown`.
     ///
     /// A consumer chooses its default retry delay by this limit. If a release is an attempt, it
-    /// prefetches messages only when it knows that they have at least three attempts.
+    /// prefetches messages only when it knows that they have at least five attempts.
     pub attempt_limit: AttemptLimit,
+    /// The [age](super::delivery::Received::with_age) at which the broker deletes a message, or
+    /// `Duration::MAX` if it never does. Default: `None`, for unknown, which counts as a day.
+    ///
+    /// A consumer dead-letters the messages of a [failing key](crate::consume::Consumer#failing-keys)
+    /// before they reach this age.
+    pub retention: Option<Duration>,
 }
 
 impl Default for Properties {
@@ -44,8 +56,10 @@ impl Default for Properties {
             order: GroupOrder::Unordered,
             release_is_attempt: true,
             retries_as_copies: false,
+            redelivers_first: false,
             max_receive: None,
             attempt_limit: AttemptLimit::Unknown,
+            retention: None,
         }
     }
 }
@@ -101,9 +115,9 @@ impl AttemptLimit {
     }
 }
 
-/// The problems of a [`Subscription`](super::Subscription) that its receives and settlements do not
-/// show. The default has none. A consumer reports them as its
-/// [health](crate::consume::ConsumerHealth).
+/// The state of a [`Subscription`](super::Subscription) that its receives and settlements do not
+/// show. A consumer reports its problems as its [health](crate::consume::ConsumerHealth). The default
+/// has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
@@ -111,6 +125,12 @@ pub struct Status {
     pub is_stalled: bool,
     /// A message that keeps failing holds back a partition.
     pub is_blocked: bool,
+    /// One of the subscription's partitions cannot be read.
+    pub has_unreachable_partition: bool,
+    /// The broker has recently deleted messages that nobody had read.
+    pub has_expired_messages: bool,
+    /// The broker withholds new messages, because retries fill its limit on unacknowledged ones.
+    pub is_at_ack_limit: bool,
     /// A message has used up its attempts, and the source has failed to store its dead letter. A
     /// consumer then does not consider the queue empty.
     pub has_pending_dead_letters: bool,
@@ -118,4 +138,8 @@ pub struct Status {
     /// returned `Ok`, and that the source has since failed to store. After the subscription is closed,
     /// a consumer reports them as unsettled.
     pub failed_acks: u64,
+    /// An estimate of the other subscriptions that can receive the same messages. If the source
+    /// [redelivers first](Properties::redelivers_first), their consumers share the limit on waiting
+    /// retries.
+    pub other_subscribers: usize,
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::ConsumerHealth::{
-    self, BreakerOpen, NotConsuming, NothingAcknowledged, Ok, SettlementsFailing,
+    self, BreakerOpen, LeasesLost, NotConsuming, NothingAcknowledged, Ok, PartitionBlocked,
+    SettlementsFailing,
 };
 use dispatch_api::consume::{Consumer, ConsumerSettings, Received, SettleError, Settlement, Stop};
+use tokio::time::sleep;
 
 use super::redrive_queue::{Kind, RedriveQueue};
 use super::support::{HealthHistory, SECOND, Scripted, Step, settings};
@@ -124,6 +126,85 @@ async fn a_quiet_queue_that_only_dead_letters_is_not_healthy() {
         .run(queue, |_| async { Settlement::Retry }, Stop::new())
         .await;
     assert_eq!(history.get(), [Ok, NothingAcknowledged, NotConsuming]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_that_are_lost_again_and_again_are_reported_until_that_ends() {
+    // Each job takes a minute, and a quick message follows it. `x` loses its leases, and `-` waits.
+    for (jobs, at_once, expected) in [
+        ("xx", 1, &[][..]),
+        ("x", 5, &[]),
+        ("xx-xx", 1, &[]),
+        ("xxkxx", 1, &[]),
+        ("xxxx", 1, &[LeasesLost]),
+        ("xxxk", 1, &[LeasesLost, Ok]),
+        ("xxx-", 1, &[LeasesLost, Ok]),
+    ] {
+        let (subscription, history) = (Scripted::unordered([]), Arc::new(HealthHistory::default()));
+        let consumer = Consumer::new(settings(8)).with_observer(Arc::clone(&history) as _);
+        let handler = |received: Received| async move {
+            sleep(SECOND * if received.id() == "job" { 60 } else { 0 }).await;
+            Settlement::Ack
+        };
+
+        let script = async {
+            for job in jobs.chars() {
+                if job == '-' {
+                    sleep(1_200 * SECOND).await;
+                    continue;
+                }
+                subscription.push(Step::Returns(vec![("job", None); at_once]));
+                sleep(30 * SECOND).await;
+                if job == 'x' {
+                    subscription.lose_leases();
+                }
+                sleep(40 * SECOND).await;
+                subscription.push(Step::Returns(vec![("quick", None)]));
+                sleep(10 * SECOND).await;
+            }
+        };
+        tokio::select! {
+            _ = consumer.run(Arc::new(subscription.clone()), handler, Stop::new()) => unreachable!(),
+            () = script => assert_eq!(history.get()[1..], *expected, "{jobs}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_fails_for_over_a_schedule_blocks_its_partition_until_its_records_are_gone() {
+    // The first of two keys fails for this many of its records.
+    let log = Kind::InPlaceLog { groups: 2 };
+    for (kind, failing, expected) in [
+        (log, 1, &[][..]),
+        (log, 5, &[PartitionBlocked, Ok]),
+        (log, 30, &[PartitionBlocked, Ok]),
+        (Kind::Fifo { groups: 2 }, 30, &[]),
+    ] {
+        let arrivals = Vec::from_iter((0..60).map(|number| number * 30 * SECOND));
+        let queue = RedriveQueue::new(kind, 5, &arrivals, 0);
+        let history = Arc::new(HealthHistory::default());
+        let handler = async move |received: Received| match received.json::<usize>()? {
+            number if number % 2 == 0 && number / 2 < failing => Err("a bad record".into()),
+            _ => Result::Ok(()),
+        };
+
+        let consumer = Consumer::default().with_observer(Arc::clone(&history) as _);
+        let running = consumer.run_until(queue, handler, sleep(3_600 * SECOND));
+        running.await.unwrap();
+
+        let mut changes = history.get();
+        // Once the other key has no more records, the handler does acknowledge nothing.
+        changes
+            .iter_mut()
+            .filter(|it| **it == NothingAcknowledged)
+            .for_each(|it| *it = Ok);
+        changes.dedup();
+        assert_eq!(
+            changes[1..changes.len() - 1],
+            *expected,
+            "{kind:?}, {failing}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ mod batches;
 mod breaker;
 mod caller;
 mod failing;
+mod failing_keys;
 mod fallible;
 mod groups;
 mod health;

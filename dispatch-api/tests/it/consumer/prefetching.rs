@@ -2,7 +2,7 @@
 //!
 //! A round trip to the simulated queue takes 5 ms on average.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::redrive_queue::{Kind, RedriveQueue};
 use super::support::{self, Log, SECOND, Scripted, Step, settings};
+use crate::test_size::sized;
 
 const MILLI: Duration = Duration::from_millis(1);
 const HANDLERS: usize = 4;
@@ -124,7 +125,7 @@ async fn a_trickle_does_not_multiply_the_open_receives() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_prefetched_for_slow_handlers_or_for_messages_with_few_attempts() {
-    for (handler_time, attempts) in [(2 * SECOND, 5), (200 * MILLI, 5), (MILLI, 1), (MILLI, 2)] {
+    for (handler_time, attempts) in [(2 * SECOND, 5), (200 * MILLI, 5), (MILLI, 1), (MILLI, 4)] {
         // A FIFO message is in flight for exactly as long as it counts as in progress.
         let queue = backlog(Kind::Fifo { groups: 100 }, attempts, 200, 1);
         let _running = start(&queue, Log::default().acks_after(handler_time));
@@ -139,23 +140,73 @@ async fn nothing_is_prefetched_for_slow_handlers_or_for_messages_with_few_attemp
 
 #[tokio::test(start_paused = true)]
 async fn a_second_consumer_gets_the_prefetched_messages_of_handlers_that_have_turned_slow() {
-    for kind in KINDS {
-        let (queue, first, second) = (backlog(kind, 3, 380, 1), Log::default(), Log::default());
-        let _first = start(&queue, turning_slow(&first, 80, 200 * SECOND));
-        sleep(SECOND).await;
-        let _second = start(&queue, second.acks_after(MILLI));
+    // With three of five attempts used, a release is too costly, so nothing is prefetched.
+    for (attempts, used) in [(5, 0), (5, 1), (5, 2), (10, 1), (u32::MAX, 20)] {
+        for kind in KINDS {
+            let case = format!("{kind:?}, {used} of {attempts} attempts");
+            let (queue, first, second) = (
+                backlog(kind, attempts, 380, 1),
+                Log::default(),
+                Log::default(),
+            );
+            queue.state().use_attempts(used);
+            let _first = start(&queue, turning_slow(&first, 80, 200 * SECOND));
+            sleep(2 * SECOND).await;
+            let _second = start(&queue, second.acks_after(MILLI));
 
-        sleep(30 * SECOND).await;
-        assert_eq!(second.get().begun.len(), 80 - HANDLERS, "{kind:?}");
-        assert!(queue.state().dead.is_empty(), "{kind:?}");
+            sleep(10 * SECOND).await;
+            assert_eq!(second.get().begun.len(), 80 - HANDLERS, "{case}");
+            assert!(queue.state().dead.is_empty(), "{case}");
+        }
     }
+}
+
+/// One job in ten is long, and one of three consumers is replaced every ten seconds.
+#[tokio::test(start_paused = true)]
+async fn restarts_dead_letter_no_more_jobs_than_they_would_without_prefetching() {
+    let run = async |attempts, used, seed, may_prefetch: bool| {
+        let mut queue = backlog(Kind::OldestFirst, attempts, 1_000, seed);
+        queue.hides_attempt_limit = !may_prefetch;
+        queue.state().use_attempts(used);
+        let handler = move |received: Received| async move {
+            let mut random = fastrand::Rng::with_seed(seed << 16 | number(&received) as u64);
+            let is_long = number(&received) > 200 && random.u8(..10) == 0;
+            sleep(if is_long { 120 * SECOND } else { 4 * MILLI }).await;
+            Settlement::Ack
+        };
+
+        let mut stops = VecDeque::from([(); 3].map(|()| start(&queue, handler).0));
+        for _ in 0..12 {
+            sleep(10 * SECOND).await;
+            stops.pop_front().unwrap().by(Instant::now() + 25 * SECOND);
+            stops.push_back(start(&queue, handler).0);
+        }
+        queue.emptied().await;
+        stops.iter().for_each(|stop| stop.by(Instant::now()));
+        queue.state().dead.len()
+    };
+
+    let mut excess = 0;
+    let rows = [(3, 0), (5, 1), (4, 0), (5, 0), (5, 2), (6, 1), (10, 1)];
+    for (attempts, used) in rows.into_iter().take(sized(2, rows.len())) {
+        let (mut with, mut without) = (0, 0);
+        for seed in 0..sized(2, 8) {
+            with += run(attempts, used, seed, true).await;
+            without += run(attempts, used, seed, false).await;
+        }
+        println!(
+            "{used} of {attempts} attempts used: {with} dead letters, and {without} without prefetching"
+        );
+        excess += with.saturating_sub(without);
+    }
+    assert_eq!(excess, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_starts_no_handler_after_its_deadline_and_dead_letters_no_unhandled_message() {
     for seed in 0..60 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(1..=4));
+        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(1..=6));
         let (queue, log) = (backlog(kind, attempts, 400, seed), Log::default());
 
         for _ in 0..4 {
@@ -179,7 +230,7 @@ async fn a_stop_starts_no_handler_after_its_deadline_and_dead_letters_no_unhandl
 async fn a_rolling_restart_dead_letters_no_unhandled_message() {
     for seed in 0..60 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(3..=5));
+        let (kind, attempts) = (random.choice(KINDS).unwrap(), random.u32(4..=6));
         let long_jobs = random.choice([HANDLERS, 3 * HANDLERS, 60]).unwrap();
         let (queue, log) = (backlog(kind, attempts, 4_000, seed), Log::default());
         let handler = || turning_slow(&log, long_jobs, 60 * SECOND);
@@ -212,7 +263,7 @@ async fn repeated_stops_during_long_jobs_dead_letter_no_unhandled_message() {
 
     for seed in 0..20 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let attempts = random.choice([3, 5]).unwrap();
+        let attempts = random.choice([5, 6]).unwrap();
         let long_jobs = random.choice([HANDLERS, 3 * HANDLERS, 60]).unwrap();
         let queue = RedriveQueue::new(Kind::RetriesLast, attempts, &arrivals, seed);
         let log = Log::default();
@@ -299,7 +350,7 @@ async fn a_stop_cancels_only_as_many_handlers_as_needed_and_spares_last_attempts
 #[tokio::test(start_paused = true)]
 async fn without_early_cancellation_all_prefetched_messages_start_in_one_turn() {
     for kind in KINDS {
-        let (queue, log, stop) = (backlog(kind, 3, 400, 1), Log::default(), Stop::new());
+        let (queue, log, stop) = (backlog(kind, 5, 400, 1), Log::default(), Stop::new());
         let consumer = without_early_cancellation(Consumer::new(settings(HANDLERS)));
         let handler = turning_slow(&log, 100, 2 * SECOND);
         let mut running = pin!(consumer.run(Arc::new(queue), handler, stop.clone()));
@@ -316,7 +367,7 @@ async fn without_early_cancellation_all_prefetched_messages_start_in_one_turn() 
 
 #[tokio::test(start_paused = true)]
 async fn no_good_fifo_message_is_dead_lettered_behind_a_poison_message() {
-    let queue = backlog(Kind::Fifo { groups: 20 }, 3, 1_000, 1);
+    let queue = backlog(Kind::Fifo { groups: 20 }, 5, 1_000, 1);
     let handler = Log::default().handler(MILLI, |received| {
         // The followers in its group fail once each.
         let is_follower = number(received) > 500 && number(received).is_multiple_of(20);
@@ -386,7 +437,7 @@ async fn a_waiting_delivery_is_not_handled_once_its_lease_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn released_messages_do_not_keep_the_breaker_from_opening() {
-    let (queue, began) = (backlog(Kind::OldestFirst, 3, 1_000, 1), Instant::now());
+    let (queue, began) = (backlog(Kind::OldestFirst, 5, 1_000, 1), Instant::now());
     let handler = move |_| async move {
         let is_outage = (100 * MILLI..600 * SECOND).contains(&began.elapsed());
         sleep(if is_outage { 10 * SECOND } else { MILLI }).await;
