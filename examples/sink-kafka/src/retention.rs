@@ -1,6 +1,7 @@
 //! Reads the settings with which a topic's owner discards records.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -16,6 +17,8 @@ const MAX_BROKERS: usize = 3;
 pub(crate) struct Retention {
     /// Whether a record replaces the earlier ones of its key.
     pub(crate) is_compacted: bool,
+    /// The age at which a record is deleted, or `Duration::MAX` if there is none.
+    pub(crate) max_age: Duration,
     /// The topic's `retention.ms`, if it counts from the timestamp that the producer sets.
     pub(crate) ms_from_create_time: Option<u64>,
 }
@@ -75,6 +78,8 @@ impl Retention {
         let retention_ms = setting("retention.ms").and_then(|ms| ms.parse().ok());
         Some(Self {
             is_compacted: policy.contains("compact"),
+            max_age: (retention_ms.filter(|_| policy.contains("delete")))
+                .map_or(Duration::MAX, Duration::from_millis),
             ms_from_create_time: retention_ms.filter(|_| expires_by_create_time),
         })
     }

@@ -33,6 +33,15 @@ pub(crate) struct ApiError {
     description: String,
 }
 
+impl ApiError {
+    /// Returns the limit that a consumer's `max_ack_pending` has exceeded, if that is the error.
+    pub(crate) fn max_ack_pending(&self) -> Option<i64> {
+        const EXCESS: u32 = 10121;
+        let limit = self.description.rsplit(' ').next()?.parse().ok();
+        limit.filter(|_| self.err_code == EXCESS)
+    }
+}
+
 /// Parses a stream's reply to a published message. A duplicate counts as stored, and has the
 /// sequence of the original.
 ///

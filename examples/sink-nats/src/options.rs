@@ -145,7 +145,7 @@ options_with_connection! {
         #[schemars(range(min = 100, max = 86_400_000))]
         pub ack_wait_ms: Option<u64>,
         /// The maximum number of unsettled messages across all subscribers. 1 to 1000000. Default:
-        /// the existing consumer's value, or 1000.
+        /// the existing consumer's value, or 100000 within the server's limit.
         #[schemars(range(min = 1, max = 1_000_000))]
         pub max_ack_pending: Option<u64>,
         /// How long a receive waits for a message, in milliseconds. 0 to 60000, and at most the

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::claim::ClaimCheck;
-use dispatch_api::consume::{Observer as _, Received, Settlement};
+use dispatch_api::consume::{ConsumerSettings, Observer as _, Received, Settlement};
 use dispatch_api::plugin::RateLimitedLog;
 use tokio::time::{Instant, timeout};
 
@@ -17,6 +17,8 @@ use crate::report::Reporter;
 
 /// The longest time that a delivery waits for an unavailable claim store.
 const MAX_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+/// A message of a key waits for an unavailable body for this many long delays after its arrival.
+const LONG_DELAYS: u32 = 4;
 
 /// Handles each delivery as the configuration says.
 pub(crate) struct Worker {
@@ -116,7 +118,7 @@ impl Worker {
             // Only the delay protects this message's attempts while the store is down.
             InputError::BodyUnavailable(text) => {
                 self.reporter.note(received, "body_unavailable", text);
-                Settlement::RetryAfter(settings.max_retry_pause)
+                wait_for_body(settings, received)
             }
         }
     }
@@ -193,5 +195,33 @@ impl Worker {
             tracing::warn!(id = received.id(), ending, output, "the command failed");
         }
         settlement
+    }
+}
+
+/// The long delays must not add up along a key, until its messages expire.
+fn wait_for_body(settings: &ConsumerSettings, received: &Received) -> Settlement {
+    let max_age = settings.max_retry_pause.saturating_mul(LONG_DELAYS);
+    match received.age().is_some_and(|age| age > max_age) {
+        true => settings.retry_later(received),
+        false => Settlement::RetryAfter(settings.max_retry_pause),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::consume::Lease;
+
+    use super::*;
+
+    #[test]
+    fn only_an_old_message_of_a_key_gets_the_ordinary_backoff_for_an_unavailable_body() {
+        let settings = ConsumerSettings::default();
+        for (minutes, is_ordinary) in [(None, false), (Some(59), false), (Some(61), true)] {
+            let age = minutes.map(|it| Duration::from_secs(60 * it));
+            let received = Received::new("id", "", Lease::unlimited()).with_age(age);
+
+            let is_backoff = wait_for_body(&settings, &received) == settings.retry_later(&received);
+            assert_eq!(is_backoff, is_ordinary, "{minutes:?}");
+        }
     }
 }

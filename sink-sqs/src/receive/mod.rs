@@ -330,6 +330,7 @@ impl SqsQueue {
         let QueueSettings {
             visibility_timeout,
             attempt_limit,
+            retention,
         } = self.resolve_settings(&api, &url, redrive).await?;
         if attempt_limit == AttemptLimit::Unknown {
             tracing::warn!(
@@ -356,6 +357,7 @@ impl SqsQueue {
             wait,
             visibility_timeout,
             attempt_limit,
+            retention,
             receiving,
             api: self.api(),
             settles_in_batches: self.config.batch_settlement || batches_groups,
@@ -379,6 +381,7 @@ impl SqsQueue {
                 return Ok(QueueSettings {
                     visibility_timeout,
                     attempt_limit: AttemptLimit::Unknown,
+                    retention: None,
                 });
             }
             (Err(error), None) if error.code() == "AccessDenied" && declared.is_none() => {
@@ -417,6 +420,7 @@ impl SqsQueue {
         Ok(QueueSettings {
             visibility_timeout,
             attempt_limit,
+            retention: attributes.retention().map(Duration::from_secs),
         })
     }
 }
@@ -438,6 +442,7 @@ fn suggest_visibility(denied: &SourceError) -> SourceError {
 struct QueueSettings {
     visibility_timeout: Duration,
     attempt_limit: AttemptLimit,
+    retention: Option<Duration>,
 }
 
 pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSource, Problems> {

@@ -38,6 +38,7 @@ pub(super) struct OpenedQueue {
     /// In whole seconds, and at least one.
     pub(super) visibility_timeout: Duration,
     pub(super) attempt_limit: AttemptLimit,
+    pub(super) retention: Option<Duration>,
     /// The client for receives, which have higher time and size limits than other requests.
     pub(super) receiving: SqsApi,
     pub(super) api: SqsApi,
@@ -137,6 +138,7 @@ impl Subscription for SqsSubscription {
         };
         properties.max_receive = NonZeroUsize::new(receiver.max);
         properties.attempt_limit = receiver.queue.attempt_limit;
+        properties.retention = receiver.queue.retention;
         properties
     }
 
@@ -237,17 +239,21 @@ impl MessageReceiver {
         let is_last = message
             .receive_count
             .is_some_and(|count| limit.is_reached_by(count));
+        let sent_at =
+            (message.sent_timestamp).map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
+        // Only the messages of a FIFO queue can wait behind a failing one.
+        let age = sent_at.filter(|_| self.settling.is_fifo).map(|sent_at| {
+            let now = self.queue.api.services.now();
+            now.duration_since(sent_at).unwrap_or_default()
+        });
         let received = Received::new(message.id, message.body, timeout.lease.clone())
             .with_attributes(message.attributes)
             .with_system_attributes(message.system_attributes)
             .with_group(message.group)
             .with_redelivery_count(message.receive_count)
             .with_last_attempt(is_last)
-            .with_sent_at(
-                message
-                    .sent_timestamp
-                    .map(|millis| UNIX_EPOCH + Duration::from_millis(millis)),
-            );
+            .with_age(age)
+            .with_sent_at(sent_at);
 
         SqsDelivery {
             context: Arc::clone(&self.settling),

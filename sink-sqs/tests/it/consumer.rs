@@ -318,6 +318,40 @@ async fn fifo_batches_need_a_fifo_queue_whose_policy_is_readable() {
 }
 
 #[tokio::test]
+async fn an_exhausted_group_spends_the_attempts_of_its_old_messages_without_delays() {
+    let queue = Consuming::fifo().await;
+    for number in 0..10 {
+        queue.send_to_group("broken", &number.to_string()).await;
+    }
+    let subscription = queue.open_with_redrive(2).await;
+    assert_eq!(
+        subscription.properties().retention,
+        Some(4 * 86_400 * SECOND)
+    );
+
+    let has_failed = Stop::new();
+    let failing = has_failed.clone();
+    let (_stop, _running) = start(subscription, 8, move |received: Received| {
+        let settlement = match received.group() {
+            Some("broken") => ConsumerSettings::default().retry_later(&received),
+            _ => Settlement::Ack,
+        };
+        if received.is_last_attempt() {
+            failing.by(Instant::now());
+        }
+        std::future::ready(settlement)
+    });
+    has_failed.requested().await;
+    queue.send_to_group("healthy", "good").await;
+    until("the dead letters", async || queue.stored().is_empty()).await;
+
+    let changes = queue.server.requests_of(Operation::ChangeMessageVisibility);
+    let delays = Vec::from_iter(changes.iter().map(|it| it.json()["VisibilityTimeout"] != 0));
+    assert_eq!(delays.len(), 20);
+    assert!(delays[0] && delays.ends_with(&[false; 4]), "{delays:?}");
+}
+
+#[tokio::test]
 async fn a_dropped_consumer_deletes_what_it_has_handled_in_one_request() {
     count_only_idle_time();
     let queue = Consuming::fifo().await;

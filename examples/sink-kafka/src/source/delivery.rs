@@ -173,6 +173,11 @@ impl Delivery for KafkaDelivery {
         result
     }
 
+    fn make_last_attempt(&mut self) {
+        let has_dead_letter = self.shared.dead_letter.is_some();
+        self.received = self.received.clone().with_last_attempt(has_dead_letter);
+    }
+
     async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
         self.is_back.store(true, Ordering::Relaxed);
         let is_back = self.put_back(Duration::ZERO);

@@ -78,6 +78,10 @@ impl HeldKeys {
         parked.flat_map(BTreeMap::into_values).collect()
     }
 
+    pub(super) fn is_retried(&self, offset: i64) -> bool {
+        self.retried.contains_key(&offset)
+    }
+
     pub(super) fn has_parked(&self) -> bool {
         self.keys.values().any(|it| !it.parked.is_empty())
     }

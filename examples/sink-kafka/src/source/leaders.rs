@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rdkafka::Offset;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use tokio::task::spawn_blocking;
 
@@ -31,15 +32,12 @@ impl Leaders {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let mut requested = list(&settings.topic, partitions);
-        requested.set_all_offsets(Offset::End)?;
-
         let (idle, config, timeout) = (self.idle().take(), settings.end_reader(), settings.timeout);
+        let (topic, partitions) = (settings.topic.clone(), partitions.clone());
         let reading = spawn_blocking(move || {
             let client = idle.map_or_else(|| config.create().map(Client::new), Ok)?;
-            let ends = client.offsets_for_times(requested, timeout)?;
-            ends.elements().iter().try_for_each(|it| it.error())?;
-            Ok((client, offsets(&ends)))
+            let ends = read_ends(&*client, &topic, &partitions, timeout)?;
+            Ok((client, ends))
         });
 
         // A client that failed is dropped, along with its metadata and its unread error events.
@@ -55,4 +53,18 @@ impl Leaders {
     fn idle(&self) -> MutexGuard<'_, Option<Client<BaseConsumer>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Asks the leaders through this client, and blocks until they respond.
+pub(super) fn read_ends<C: ConsumerContext>(
+    client: &impl Consumer<C>,
+    topic: &str,
+    partitions: &BTreeSet<i32>,
+    timeout: Duration,
+) -> KafkaResult<BTreeMap<i32, i64>> {
+    let mut requested = list(topic, partitions);
+    requested.set_all_offsets(Offset::End)?;
+    let ends = client.offsets_for_times(requested, timeout)?;
+    ends.elements().iter().try_for_each(|it| it.error())?;
+    Ok(offsets(&ends))
 }

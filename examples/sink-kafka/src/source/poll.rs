@@ -156,7 +156,18 @@ impl Shared {
     fn store(&self, message: &BorrowedMessage<'_>) -> bool {
         let record = Arc::new(StoredRecord::new(message));
         let mut offsets = self.context.offsets();
-        let record_id = offsets.take(message.partition(), message.offset());
+        let (partition, offset) = (message.partition(), message.offset());
+        if let Some(count) = offsets.expiry.lost_before(partition, offset) {
+            tracing::error!(
+                source = self.settings.name,
+                partition,
+                count,
+                next_offset = offset,
+                "the topic's retention has deleted records that the group had not read"
+            );
+        }
+
+        let record_id = offsets.take(partition, offset);
         record_id.is_some_and(|record_id| offsets.buffer.push(record_id, record))
     }
 

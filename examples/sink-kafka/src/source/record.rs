@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dispatch_api::consume::{Lease, Received};
@@ -16,6 +16,9 @@ use rdkafka::message::{
 
 use super::record_id::RecordId;
 use crate::producer::Record;
+
+/// A timestamp that is further ahead is wrong, and says nothing about the record's age.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// An owned copy of a record that was read from the topic.
 #[derive(Clone, Default)]
@@ -28,8 +31,10 @@ pub(super) struct StoredRecord {
     payload: Option<Range<usize>>,
     /// The headers, except for the redelivery header.
     headers: Vec<StoredHeader>,
-    /// The time at which the broker appended the record, if the topic uses `LogAppendTime`.
-    sent_at: Option<SystemTime>,
+    /// The time from which retention counts, in Unix milliseconds.
+    timestamp: Option<u64>,
+    /// Whether the broker has set the timestamp, instead of the producer.
+    has_append_time: bool,
     /// The parsed redelivery header, which marks the record as a retry copy.
     pub(super) redelivery: Option<Redelivery>,
     /// Whether the record is retried in place, after a delay that `until_empty` would not wait for.
@@ -79,10 +84,7 @@ impl StoredRecord {
         }));
         let bytes = Bytes::from(bytes);
 
-        let sent_at = match message.timestamp() {
-            Timestamp::LogAppendTime(millis) => u64::try_from(millis).ok(),
-            Timestamp::CreateTime(_) | Timestamp::NotAvailable => None,
-        };
+        let timestamp = message.timestamp();
 
         Self {
             size: size_of::<Self>() + len + size_of_val(&*headers),
@@ -91,21 +93,28 @@ impl StoredRecord {
             bytes,
             payload,
             headers,
-            sent_at: sent_at
-                .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis))),
+            timestamp: timestamp.to_millis().and_then(|it| it.try_into().ok()),
+            has_append_time: matches!(timestamp, Timestamp::LogAppendTime(_)),
             redelivery: mark.and_then(Redelivery::from_attribute),
             is_postponed: false,
         }
     }
 
-    /// Returns the message that is passed to a handler.
-    pub(super) fn received(&self, lease: Lease) -> Received {
+    /// Returns the message that is passed to a handler at the time `unix_ms`.
+    pub(super) fn received(&self, lease: Lease, unix_ms: u64) -> Received {
+        let appended_at = self.timestamp.filter(|_| self.has_append_time);
+        let sent_at = appended_at.and_then(|it| UNIX_EPOCH.checked_add(Duration::from_millis(it)));
+        let plausible =
+            (self.timestamp).filter(|it| it.saturating_sub(MAX_CLOCK_SKEW_MS) <= unix_ms);
+        let age = plausible.map(|it| Duration::from_millis(unix_ms.saturating_sub(it)));
+
         Received::new(&*self.id, self.body(), lease)
             .with_attributes(self.attributes())
             .with_key(self.key.clone())
             .with_tombstone(self.payload.is_none())
             .with_redelivery_count(Some(self.count().get()))
-            .with_sent_at(self.sent_at)
+            .with_sent_at(sent_at)
+            .with_age(age)
     }
 
     pub(super) fn body(&self) -> Bytes {

@@ -16,6 +16,7 @@ mod brokers;
 mod clients;
 #[path = "../conformance/consuming.rs"]
 mod consuming;
+mod failing_key;
 #[path = "../conformance/fixture.rs"]
 mod fixture;
 mod link;
@@ -123,6 +124,7 @@ fn main() -> ExitCode {
         trials.extend(recreated::trials(&topics));
         trials.extend(clients::trials(&topics, adapter.secure.as_ref()));
         trials.push(neighbors::trial(&topics));
+        trials.push(failing_key::trial(&topics));
         trials.push(outage::trial(&topics));
         trials.extend(swaps::trial(&topics));
         trials.extend(settings::trials(&topics, adapter.secure.as_ref()));

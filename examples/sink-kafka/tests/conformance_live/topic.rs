@@ -88,7 +88,7 @@ impl Topic {
         options["topic"] = self.name.as_str().into();
         options["group"] = self.name.as_str().into();
         options["wait_ms"] = 300.into();
-        options["retry_without_limit"] = true.into();
+        options["retry_without_limit"] = options.get("max_attempts").is_none().into();
         options["properties"]["heartbeat.interval.ms"] = 100.into();
 
         let registry = SourceRegistry::linked().unwrap();

@@ -16,7 +16,7 @@ use crate::wait::until;
 
 /// Builds a source by name. Without `max_attempts`, it retries without limit.
 pub(crate) fn source(cluster: &Cluster, mut options: Value) -> BuiltSource {
-    options["brokers"] = json!([cluster.mock.bootstrap_servers()]);
+    options["brokers"] = json!(Vec::from_iter(cluster.mock.bootstrap_servers().split(',')));
     options["topic"] = TOPIC.into();
     options["group"] = "workers".into();
     options["wait_ms"] = 300.into();

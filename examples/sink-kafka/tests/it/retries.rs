@@ -139,6 +139,59 @@ async fn a_record_without_a_limit_stops_at_most_its_partition_until_it_succeeds(
 }
 
 #[tokio::test]
+async fn the_old_records_of_a_key_that_always_fails_get_one_attempt_while_others_succeed() {
+    // The failing key's records exceed the buffer many times, so their partition pauses.
+    let (cluster, seen) = (Cluster::start(1), Seen::default());
+    cluster.mock.create_topic("dead", 1, 1).unwrap();
+    let key = |number: u32| vec![b'a' + (number % 2) as u8];
+    put_numbers(&cluster, 0..400, key);
+    let calls = seen.clone();
+    let handler = async move |received: Received| {
+        let fails = received.group() == Some("a");
+        calls.add(received);
+        match fails {
+            true => Err("a bad record".into()),
+            false => Ok(()),
+        }
+    };
+    let consumer = consumer().with_breaker();
+    let mut health = consumer.health();
+
+    let stop = async {
+        let blocked = health.wait_for(|it| *it == ConsumerHealth::PartitionBlocked);
+        timeout(STEP_TIMEOUT, blocked).await.unwrap().unwrap();
+        seen.has(402).await;
+    };
+    let mut options = json!({"max_attempts": 3, "dead_letter": "dead"});
+    options["properties"] = json!({"queued.max.messages.kbytes": 1});
+    let running = consumer.run_until(source(&cluster, options), handler, stop);
+    let report = running.await.unwrap();
+
+    let failed = [0, 0].into_iter().chain((0..400).step_by(2));
+    assert_eq!(seen.by_key()[&key(0)], Vec::from_iter(failed));
+    assert_eq!((report.acked, report.dead_lettered), (200, 200));
+    cluster.stored_in("dead", 200);
+}
+
+#[tokio::test]
+async fn thousands_of_small_records_can_wait_for_their_retries() {
+    let (cluster, seen) = (Cluster::start(1), Seen::default());
+    put_numbers(&cluster, 0..6_000, |number| number.to_be_bytes().into());
+    let handled = seen.clone();
+    let handler = async move |received: Received| {
+        if received.json::<u32>()?.is_multiple_of(4) {
+            return Err("a bad record".into());
+        }
+        handled.add(received);
+        Ok(())
+    };
+
+    let consumer = consumer().retry_pause(Duration::from_secs(800));
+    let running = consumer.run_until(source(&cluster, json!({})), handler, seen.has(4_500));
+    assert_eq!(running.await.unwrap().acked, 4_500);
+}
+
+#[tokio::test]
 async fn binary_keys_arrive_exactly_and_keep_their_order_through_failures() {
     // None of these is UTF-8, and a lossy conversion makes them all equal.
     let key = |number: u32| vec![0x80 + (number % 100) as u8, 0];

@@ -1,5 +1,6 @@
 //! Requests to the JetStream API and acknowledgements, over the shared connection.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -50,6 +51,10 @@ pub(crate) struct ConsumerApi {
     pub(super) checkpoint: Arc<Mutex<Option<Checkpoint>>>,
     /// Limits the warnings about a consumer that has become unsuitable.
     pub(super) unsuitable: RateLimitedLog,
+    /// Whether the latest lookup showed that retries fill `max_ack_pending`.
+    pub(super) is_at_ack_limit: AtomicBool,
+    /// When the last of this subscription's delayed retries is due.
+    pub(super) retries_due_at: Mutex<Option<Instant>>,
 }
 
 /// The address to which a message's acknowledgements are sent.
@@ -63,6 +68,12 @@ pub(super) struct ReplyTo {
 impl ConsumerApi {
     pub(super) fn checkpoint(&self) -> MutexGuard<'_, Option<Checkpoint>> {
         self.checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn retries_due_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.retries_due_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -92,8 +103,8 @@ impl ConsumerApi {
         deadline: Instant,
     ) -> Result<Option<ConsumerInfo>, SinkError> {
         let subject = format!("CONSUMER.INFO.{}", self.path());
-        self.request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
-            .await
+        let found = self.request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline);
+        found.await?.map_err(|api_error| self.rejected(&api_error))
     }
 
     /// Looks up a consumer that should exist, and waits out the brief absence that a starting
@@ -127,12 +138,12 @@ impl ConsumerApi {
     }
 
     /// Creates the consumer, but never changes an existing one. Returns `None` if a consumer with
-    /// this name already exists with another configuration.
+    /// this name already exists with another configuration. The inner error is any other rejection.
     pub(super) async fn create(
         &self,
         config: &Value,
         deadline: Instant,
-    ) -> Result<Option<ConsumerInfo>, SinkError> {
+    ) -> Result<Result<Option<ConsumerInfo>, ApiError>, SinkError> {
         let mut subject = format!("CONSUMER.CREATE.{}", self.path());
         if let Some(filter) = config["filter_subject"].as_str()
             && !filter.is_empty()
@@ -154,7 +165,7 @@ impl ConsumerApi {
         subject: &str,
         request: impl Into<Bytes>,
         deadline: Instant,
-    ) -> Result<Option<ConsumerInfo>, SinkError> {
+    ) -> Result<Result<Option<ConsumerInfo>, ApiError>, SinkError> {
         let requested_at = Instant::now();
         match self.api(subject, request, deadline).await? {
             Ok(found) => {
@@ -164,10 +175,12 @@ impl ConsumerApi {
                 };
                 self.identity.record_lookup(&info.created, requested_at);
                 self.update_checkpoint(&info);
-                Ok(Some(info))
+                self.is_at_ack_limit
+                    .store(info.is_blocked_by_retries(), Ordering::Relaxed);
+                Ok(Ok(Some(info)))
             }
-            Err(api_error) if api_error.err_code == expected_err_code => Ok(None),
-            Err(api_error) => Err(self.rejected(&api_error)),
+            Err(api_error) if api_error.err_code == expected_err_code => Ok(Ok(None)),
+            Err(api_error) => Ok(Err(api_error)),
         }
     }
 
@@ -316,7 +329,7 @@ impl ConsumerApi {
     }
 
     /// Classifies an error response, with advice that applies to a source instead of a sink.
-    fn rejected(&self, api_error: &ApiError) -> SinkError {
+    pub(super) fn rejected(&self, api_error: &ApiError) -> SinkError {
         let Settings {
             stream, durable, ..
         } = &*self.settings;

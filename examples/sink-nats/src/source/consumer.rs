@@ -16,6 +16,9 @@ use crate::stream_info::StreamInfo;
 
 /// The `ack_wait` of a new consumer if `ack_wait_ms` is not set.
 const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
+/// Waiting retries count toward this limit. With five attempts, it allows about 200 failing messages a
+/// second.
+const DEFAULT_MAX_ACK_PENDING: u64 = 100_000;
 
 /// Finds or creates the consumer. An existing consumer is never changed.
 ///
@@ -73,7 +76,7 @@ async fn create(
 ) -> Result<Option<ConsumerInfo>, SourceError> {
     let checkpoint = api.checkpoint().clone();
     let is_restored = checkpoint.is_some();
-    let config = match checkpoint {
+    let mut config = match checkpoint {
         Some(checkpoint) => checkpoint.into_config(stream),
         None => json!(new_consumer_config(&api.settings)),
     };
@@ -84,7 +87,17 @@ async fn create(
         destination.check_unread(&api.settings.stream, &planned)?;
     }
 
-    let created = api.create(&config, deadline).await?;
+    // The server, the account and the stream can each have a lower limit.
+    let may_lower = !is_restored && api.settings.max_ack_pending.is_none();
+    let created = loop {
+        let rejection = match api.create(&config, deadline).await? {
+            Ok(created) => break created,
+            Err(rejection) => rejection,
+        };
+        let is_lower = |limit: &i64| may_lower && Some(*limit) < config["max_ack_pending"].as_i64();
+        let limit = rejection.max_ack_pending().filter(is_lower);
+        config["max_ack_pending"] = limit.ok_or_else(|| api.rejected(&rejection))?.into();
+    };
     if is_restored && created.is_some() {
         tracing::warn!(
             source = api.settings.name,
@@ -102,9 +115,8 @@ fn new_consumer_config(config: &Settings) -> ConsumerConfig {
         ack_wait: nanos(config.ack_wait.unwrap_or(DEFAULT_ACK_WAIT)),
         max_deliver: -1,
         filter_subject: config.filter_subject.clone(),
-        max_ack_pending: config
-            .max_ack_pending
-            .and_then(|messages| i64::try_from(messages).ok()),
+        max_ack_pending: i64::try_from(config.max_ack_pending.unwrap_or(DEFAULT_MAX_ACK_PENDING))
+            .ok(),
         ..ConsumerConfig::default()
     }
 }

@@ -84,6 +84,8 @@ impl NatsDelivery {
         let (kind, hidden_for) = match settlement {
             Settlement::Ack => (Bytes::from_static(b"+ACK"), Duration::MAX),
             Settlement::RetryAfter(delay) if !delay.is_zero() => {
+                let mut due_at = self.api.retries_due_at();
+                *due_at = Instant::now().checked_add(delay).max(*due_at);
                 let nanos = delay.min(MAX_DELAY).as_nanos();
                 (Bytes::from(format!("-NAK {{\"delay\":{nanos}}}")), delay)
             }

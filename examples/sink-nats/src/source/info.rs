@@ -71,8 +71,20 @@ pub(super) struct ConsumerInfo {
     pub(super) ack_floor: Position,
     /// Messages that were delivered and are unsettled, or wait for a delayed retry.
     pub(super) num_ack_pending: i64,
+    /// The part of `num_ack_pending` that has been delivered more than once.
+    pub(super) num_redelivered: i64,
     /// Messages that were never delivered.
     pub(super) num_pending: u64,
+}
+
+impl ConsumerInfo {
+    /// Whether new messages wait because retries fill `max_ack_pending`. Busy handlers can fill a small
+    /// limit too, and a settlement makes a little room just before the next message takes it.
+    pub(super) fn is_blocked_by_retries(&self) -> bool {
+        let limit = self.config.max_ack_pending.unwrap_or(0);
+        let is_full = limit > 0 && self.num_ack_pending >= limit - limit / 10;
+        is_full && self.num_pending > 0 && self.num_redelivered > limit / 10
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -12,6 +12,7 @@ mod lease;
 mod origin;
 mod pull;
 mod receive;
+mod subscribers;
 mod warnings;
 
 use std::fmt;
@@ -32,6 +33,7 @@ use self::identity::Identity;
 use self::lease::Leases;
 use self::pull::Puller;
 use self::receive::{NatsSubscription, Shared};
+use self::subscribers::Subscribers;
 use crate::link::Link;
 use crate::options::SourceOptions;
 use crate::subject::check_filter;
@@ -174,6 +176,8 @@ impl Source for NatsSource {
             stream: OnceLock::new(),
             checkpoint: Arc::clone(&self.checkpoint),
             unsuitable: RateLimitedLog::new(),
+            is_at_ack_limit: false.into(),
+            retries_due_at: Mutex::default(),
         };
 
         let durable = consumer::bind(&api, dead_letter.as_ref()).await?;
@@ -192,6 +196,7 @@ impl Source for NatsSource {
             in_flight: Arc::default(),
             is_batch_run: false.into(),
             withheld_after: Mutex::default(),
+            subscribers: Subscribers::default(),
         };
         Ok(Arc::new(NatsSubscription::new(shared)?))
     }

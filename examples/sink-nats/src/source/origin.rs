@@ -7,6 +7,8 @@ pub(super) struct Origin {
     pub(super) delivered: u64,
     /// The message's sequence number in the stream.
     pub(super) sequence: u64,
+    /// The number of this delivery among those to all subscribers.
+    pub(super) delivery: u64,
     /// The time at which the stream stored the message, in nanoseconds since the Unix epoch.
     pub(super) stored_at: u64,
     /// The number of messages that the consumer had not yet delivered.
@@ -27,7 +29,8 @@ impl Origin {
         Some(Self {
             delivered: numbers.next()??,
             sequence: numbers.next()??,
-            stored_at: numbers.nth(1)??,
+            delivery: numbers.next()??,
+            stored_at: numbers.next()??,
             pending: numbers.next()??,
         })
     }
@@ -42,6 +45,7 @@ mod tests {
         let expected = Origin {
             delivered: 2,
             sequence: 7,
+            delivery: 9,
             stored_at: 1_767_225_600_000_000_000,
             pending: 4,
         };

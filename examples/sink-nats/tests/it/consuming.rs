@@ -142,11 +142,13 @@ async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
         .await
         .unwrap();
     assert!(drain(&subscription).await.is_empty());
+    assert!(!subscription.status().is_at_ack_limit);
 
     publish(&server, "withheld").await;
     // While a message is withheld, an ordinary subscription gets an empty result, because it may
     // just be a standby. A batch run gets an error, so that it does not end early.
     assert!(drain(&subscription).await.is_empty());
+    assert!(subscription.status().is_at_ack_limit);
     subscription.limit_wait(Duration::from_secs(2));
     let error = subscription.receive(at_most(1)).await.unwrap_err();
     assert_eq!(parts(&error), ("transient", "MaxAckPending"));

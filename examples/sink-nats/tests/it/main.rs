@@ -40,6 +40,7 @@ mod tls;
 mod traffic;
 #[path = "../../../../sink-testkit/tests/shared/wait.rs"]
 mod wait;
+mod waiting_retries;
 #[path = "../live/wire.rs"]
 #[allow(dead_code, reason = "the conformance suites use more of it")]
 mod wire;
