@@ -50,7 +50,7 @@ pub enum ConsumerHealth {
     AckLimitReached,
     /// Handlers have lost their [leases](super::Lease) three times, so a long job may run again and
     /// again. On SQS, a common cause is a missing permission for `sqs:ChangeMessageVisibility`. This
-    /// ends when a handler keeps its lease for as long, or about 15 minutes after the last loss.
+    /// ends when a handler keeps its lease for about as long, or about 15 minutes after the last loss.
     LeasesLost,
 }
 
@@ -152,7 +152,8 @@ impl Streaks {
                 ran,
             });
         } else {
-            self.lost_leases.take_if(|it| ran >= it.ran);
+            // The same job never takes exactly the same time.
+            self.lost_leases.take_if(|it| ran >= it.ran - it.ran / 10);
         }
     }
 

@@ -46,6 +46,7 @@ use super::waiting_retries::WaitingRetries;
 use crate::contract::source::delivery::Delivery;
 use crate::contract::source::properties::{AttemptLimit, GroupOrder, Properties};
 use crate::support::rate_limit::TokenBucket;
+use crate::support::rate_limited_log::RateLimitedLog;
 use crate::support::stop::Stop;
 
 /// A delivery that waits only for a handler or for the rate limit.
@@ -85,6 +86,7 @@ pub(super) struct Deliveries {
     batches: Batches,
     failed_groups: FailedGroups,
     failing_keys: FailingKeys,
+    shortened_retries: RateLimitedLog,
     waiting_retries: WaitingRetries,
     ready: VecDeque<Ready>,
     /// When to look for prefetched deliveries that have waited too long.
@@ -141,6 +143,7 @@ impl Deliveries {
             batches: Batches::default(),
             failed_groups: FailedGroups::default(),
             failing_keys: FailingKeys::default(),
+            shortened_retries: RateLimitedLog::new(),
             waiting_retries: WaitingRetries::default(),
             ready: VecDeque::new(),
             review_at: None,

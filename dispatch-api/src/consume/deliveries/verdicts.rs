@@ -11,6 +11,9 @@ use crate::consume::settling::Group;
 use crate::contract::source::delivery::Settlement;
 use crate::contract::source::properties::GroupOrder;
 
+/// A logged group is truncated to this length, because any producer can choose it.
+const MAX_GROUP_CHARS: usize = 128;
+
 impl Deliveries {
     /// Records a result, and may shorten its retry. Returns whether the breaker counts a failure.
     pub(super) fn judge(&mut self, handled: &mut Handled, now: Instant) -> bool {
@@ -96,7 +99,18 @@ impl Deliveries {
                 self.broker.retention,
                 now,
             );
-            *delay = rest.map_or(*delay, |rest| rest.min(*delay));
+            if let Some(rest) = rest.filter(|rest| rest < delay) {
+                *delay = rest;
+                if let Some(count) = self.shortened_retries.due() {
+                    tracing::warn!(
+                        message_id = started.received.id(),
+                        group = started.received.group().map(|it| it.chars().take(MAX_GROUP_CHARS).collect::<String>()),
+                        count,
+                        "a group keeps failing, so its old messages are dead-lettered without \
+                         their retry delays"
+                    );
+                }
+            }
 
             if rest == Some(Duration::ZERO) {
                 started.delivery.make_last_attempt();

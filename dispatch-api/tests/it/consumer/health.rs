@@ -143,7 +143,8 @@ async fn leases_that_are_lost_again_and_again_are_reported_until_that_ends() {
         let (subscription, history) = (Scripted::unordered([]), Arc::new(HealthHistory::default()));
         let consumer = Consumer::new(settings(8)).with_observer(Arc::clone(&history) as _);
         let handler = |received: Received| async move {
-            sleep(SECOND * if received.id() == "job" { 60 } else { 0 }).await;
+            sleep(SECOND * if received.id() == "job" { 58 } else { 0 }).await;
+            sleep(SECOND * if received.lease().is_lost() { 2 } else { 0 }).await;
             Settlement::Ack
         };
 
