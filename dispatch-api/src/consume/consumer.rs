@@ -102,8 +102,8 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// A key is therefore *exhausted* from the failure of a last attempt until its next success. Each of its
 /// messages is tried at least once and in order, but is retried only for what remains of the *retry
 /// schedule*: the sum of the [retry delays](Self::retry_pause), counted from the message's arrival.
-/// After that, the message is dead-lettered at its next failure. On SQS, it uses up its remaining
-/// attempts without delays.
+/// After that, the message is dead-lettered at its next failure. On SQS, and with a batch handler, it
+/// uses up its remaining attempts without delays.
 ///
 /// - This applies only while other keys succeed, so that an outage does not empty the queue into the
 ///   dead letters. [Exempted](super::Received::exempt_from_breaker) results are no evidence. The failures

@@ -104,7 +104,10 @@ impl Deliveries {
                 if let Some(count) = self.shortened_retries.due() {
                     tracing::warn!(
                         message_id = started.received.id(),
-                        group = started.received.group().map(|it| it.chars().take(MAX_GROUP_CHARS).collect::<String>()),
+                        group = started
+                            .received
+                            .group()
+                            .map(|it| it.chars().take(MAX_GROUP_CHARS).collect::<String>()),
                         count,
                         "a group keeps failing, so its old messages are dead-lettered without \
                          their retry delays"
@@ -112,7 +115,8 @@ impl Deliveries {
                 }
             }
 
-            if rest == Some(Duration::ZERO) {
+            // A batch handler can fail a message because of another, except on its last attempt.
+            if rest == Some(Duration::ZERO) && self.source_limit.is_none() {
                 started.delivery.make_last_attempt();
                 started.received = started.delivery.received().clone();
             }

@@ -116,4 +116,8 @@ impl Delivery for Watched<Box<dyn Delivery>> {
         let Self { inner, errors } = *self;
         errors.note("ack_deferred", inner.ack_deferred().await)
     }
+
+    fn make_last_attempt(&mut self) {
+        self.inner.make_last_attempt();
+    }
 }

@@ -32,6 +32,10 @@ pub(super) struct Ledger {
     /// Records that have failed their last attempt in a call of their own. No other may be
     /// dead-lettered or overtaken.
     spent: BTreeSet<usize>,
+    /// The keys that have had no success at a member since they failed a last attempt there.
+    exhausted: BTreeSet<(usize, String)>,
+    /// Records of such keys that have failed without a batch. They may be dead-lettered early.
+    overdue: BTreeSet<usize>,
     pub(super) faults: Vec<String>,
 }
 
@@ -67,24 +71,29 @@ impl Ledger {
         }
     }
 
-    pub(super) fn call_failed(&mut self, all: &[Received]) {
+    pub(super) fn call_failed(&mut self, member: usize, all: &[Received], is_batch: bool) {
         let mut keys = BTreeSet::new();
         let firsts = all.iter().filter(|it| keys.insert(it.group()));
         self.tried.extend(firsts.map(|it| number_of(it.body())));
-        if let [one] = all
-            && one.is_last_attempt()
-        {
+
+        let [one] = all else { return };
+        let key = (member, one.group().unwrap().to_owned());
+        if one.is_last_attempt() {
             self.spent.insert(number_of(one.body()));
+            self.exhausted.insert(key);
+        } else if !is_batch && self.exhausted.contains(&key) {
+            self.overdue.insert(number_of(one.body()));
         }
     }
 
-    pub(super) fn succeeded(&mut self, received: &Received) {
+    pub(super) fn succeeded(&mut self, member: usize, received: &Received) {
         let number = number_of(received.body());
         let key = received.group().unwrap();
         let earlier = self.unhandled(|other, it| other < number && it.key == key);
         self.overtaken
             .extend(earlier.into_iter().filter(|it| !self.spent.contains(it)));
         self.handled.insert(number);
+        self.exhausted.remove(&(member, key.to_owned()));
     }
 
     /// `ends` must have been read after `offset`.
@@ -113,13 +122,15 @@ impl Ledger {
         let is_stored =
             |ends: &[i64]| dead.is_some_and(|(partition, offset)| *offset < ends[*partition]);
 
-        if dead.is_some() && !self.spent.contains(&number) {
+        let has_left_early = dead.is_some() && self.overdue.contains(&number);
+
+        if dead.is_some() && !self.spent.contains(&number) && !has_left_early {
             Some("dead-lettered")
         } else if dead.is_none() && !self.handled.contains(&number) {
             Some("lost")
         } else if self.committed.get(&number).is_some_and(|it| !is_stored(it)) {
             Some("committed")
-        } else if self.overtaken.contains(&number) {
+        } else if self.overtaken.contains(&number) && !has_left_early {
             Some("overtaken")
         } else {
             None

@@ -126,7 +126,10 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         self.world.ledger().call_ended(self.member, self.all);
         if self.has_failed {
-            self.world.ledger().call_failed(self.all);
+            let is_batch = self.world.plan.api != Api::Single;
+            self.world
+                .ledger()
+                .call_failed(self.member, self.all, is_batch);
         }
     }
 }
@@ -169,7 +172,8 @@ impl World {
                 _ => {}
             }
         }
-        all.iter().for_each(|it| self.ledger().succeeded(it));
+        all.iter()
+            .for_each(|it| self.ledger().succeeded(member, it));
         call.has_failed = false;
         Ok(())
     }
