@@ -12,12 +12,15 @@ use super::leaders::read_ends;
 
 /// The leaders are asked at an interval of the source's timeout, but at least this long.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
+/// An election or a busy broker can fail one or two checks.
+const FAILURES_TO_REPORT: u32 = 3;
 
 /// Checks the leaders until the subscription is closed or dropped.
 pub(super) async fn watch_leaders(subscription: Weak<Shared>) {
     let Some(timeout) = subscription.upgrade().map(|it| it.settings.client.timeout) else {
         return;
     };
+    let mut failures = 0_u32;
     loop {
         sleep(timeout.max(MIN_INTERVAL)).await;
         let open = subscription.upgrade();
@@ -25,7 +28,11 @@ pub(super) async fn watch_leaders(subscription: Weak<Shared>) {
             return;
         };
 
-        let is_unreachable = !shared.do_leaders_respond().await;
+        failures = match shared.do_leaders_respond().await {
+            true => 0,
+            false => failures.saturating_add(1),
+        };
+        let is_unreachable = failures >= FAILURES_TO_REPORT;
         (shared.has_unreachable_partition).store(is_unreachable, Ordering::Relaxed);
     }
 }

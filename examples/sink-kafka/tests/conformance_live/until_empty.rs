@@ -130,6 +130,9 @@ async fn run(topics: Arc<Topics>, input: Input) -> (u64, bool) {
 
     let health = log.0.lock().unwrap();
     let is_healthy = *health == [ConsumerHealth::Ok, ConsumerHealth::NotConsuming];
+    if !is_healthy {
+        println!("{input:?}: {health:?}");
+    }
     (report.acked, is_healthy)
 }
 
