@@ -7,7 +7,7 @@
 //! This is a separate binary because that source refers to the crate root, which is replaced here.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
-#[path = "../../src/support/adaptive.rs"]
+#[path = "../../src/support/adaptive/mod.rs"]
 #[expect(dead_code, reason = "only the scheduler sets a floor")]
 mod adaptive;
 #[path = "../../src/batch/mod.rs"]

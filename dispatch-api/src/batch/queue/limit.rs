@@ -87,7 +87,7 @@ impl<T> Queue<T> {
                 Signal::Succeeded | Signal::TimedOut => 1,
                 // The limit must not fall so low that one slow request blocks the others.
                 Signal::Throttled | Signal::Paused => INITIAL_LIMIT,
-                Signal::Failed => adaptive.bounds().initial,
+                Signal::Failed | Signal::Refused => adaptive.bounds().initial,
             };
             adaptive.record(sample, feedback.signal, floor, now);
         }

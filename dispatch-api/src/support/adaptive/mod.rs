@@ -10,8 +10,8 @@
 //! third of the limit.
 //!
 //! From its initial value, the limit doubles while it is reached and the latency is within 25% of
-//! the baseline. The target latency is 1.75 times the baseline plus 5 ms. While the latency holds
-//! the limit down, a measurement runs every 60 round trips, and at most every 10 seconds.
+//! the baseline. The [`target`] latency is at most 1.75 times the baseline plus 5 ms. While the latency
+//! holds the limit down, a measurement runs every 60 round trips, and at most every 10 seconds.
 //!
 //! Quick responses arrive first, and can hide a queue. The limit therefore rises only to twice the
 //! number of successes within one baseline, which is the concurrency that the destination has proved.
@@ -27,21 +27,22 @@
 //!
 //! An overload that follows a raise can stop all deliveries, by a crash or a long `Retry-After`. The
 //! limit then stays at half of that load, or at its initial value, for 20 times as long as the pause
-//! has lasted, up to 15 minutes.
+//! has lasted, up to 15 minutes. After a firewall's ban, it stays at its initial value for up to two
+//! hours.
+
+mod target;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::target::Target;
 use crate::support::open_files::FileBudget;
 
 pub(crate) const INITIAL_LIMIT: usize = 8;
 pub(crate) const MAX_LIMIT: usize = 1_024;
 
-/// The target latency is this multiple of the baseline, plus a margin for the host's own delays.
-const TARGET_FACTOR: f64 = 1.75;
-const TARGET_MARGIN: Duration = Duration::from_millis(5);
 /// Latencies within this factor of each other count as equal.
 const TOLERANCE: f64 = 1.25;
 
@@ -71,6 +72,9 @@ const CEILING_TIME: Duration = Duration::from_secs(10);
 /// a twentieth of the time.
 const CEILING_PAUSES: u32 = 20;
 const MAX_CEILING_TIME: Duration = Duration::from_secs(900);
+/// Refusals that follow a raise and last longer than this count as a ban.
+const MIN_BAN: Duration = Duration::from_secs(60);
+const MAX_CEILING_TIME_AFTER_BAN: Duration = Duration::from_secs(2 * 3_600);
 /// A request that finds every worker busy takes twice as long. The limit is therefore not raised while
 /// one of this many successes has taken more than `TIMEOUT_SHARE` of the timeout.
 const WARY_REQUESTS: u32 = 100;
@@ -99,6 +103,8 @@ pub(crate) enum Signal {
     Paused,
     /// Any other transient error. A destination may be using it to shed load.
     Failed,
+    /// A configuration error, such as a 403. A firewall may be using it to ban the sender.
+    Refused,
 }
 
 /// The time at which a request was sent, and the load at that time.
@@ -128,6 +134,8 @@ pub(crate) struct AdaptiveLimit {
     good_limit: f64,
     baseline: Option<Duration>,
     measured_at: Instant,
+    /// Whether a measurement has ended since the limit was last unused.
+    has_measured: bool,
     measurement: Option<Measurement>,
     raised_at: Option<Instant>,
     /// When a request last had to wait because of the limit.
@@ -171,6 +179,7 @@ struct Overload {
 struct Ceiling {
     limit: f64,
     time: Instant,
+    is_refusal: bool,
 }
 
 /// A request that timed out. Later successes tell an outage from a slow uplink.
@@ -193,6 +202,8 @@ impl Timeout {
 #[derive(Clone, Copy, Debug)]
 struct Load {
     latency: Duration,
+    /// How far the mean latency is above the lowest.
+    spread: Duration,
     in_flight: f64,
 }
 
@@ -244,6 +255,7 @@ impl AdaptiveLimit {
             good_limit: initial,
             baseline: None,
             measured_at: now,
+            has_measured: false,
             measurement: None,
             raised_at: None,
             reached_at: None,
@@ -304,7 +316,7 @@ impl AdaptiveLimit {
         for limit in [&mut self.limit, &mut self.goal, &mut self.good_limit] {
             *limit = limit.min(needed);
         }
-        self.used_at = now;
+        (self.used_at, self.has_measured) = (now, false);
     }
 
     /// Records a failure that may be unrelated to the load. If they are frequent, the limit is not raised.
@@ -340,20 +352,19 @@ impl AdaptiveLimit {
                 self.halve(sample, self.bounds.initial, false, now);
             }
             Signal::Paused => self.record(sample, Signal::Throttled, floor, now),
-            Signal::Failed => {
+            Signal::Failed | Signal::Refused => {
                 self.last_timeout = None;
                 self.failed(sample, floor, now);
+                if let Some(ceiling) = &mut self.suspected {
+                    ceiling.is_refusal |= signal == Signal::Refused;
+                }
             }
         }
     }
 
     fn succeeded(&mut self, sample: Sample, now: Instant) {
         if let Some(ceiling) = self.suspected.take_if(|it| it.time < sample.departed) {
-            let lasts = ((sample.departed - ceiling.time) * CEILING_PAUSES).min(MAX_CEILING_TIME);
-            if lasts > CEILING_TIME {
-                let time = self.lasting.map_or(now, |it| it.time).max(now + lasts);
-                self.lasting = Some(Ceiling { time, ..ceiling });
-            }
+            self.keep_ceiling(ceiling, sample.departed - ceiling.time, now);
         }
 
         let period = &mut self.period;
@@ -366,8 +377,10 @@ impl AdaptiveLimit {
         period.total_latency += latency;
         period.min_latency = period.min_latency.min(latency);
         period.total_in_flight += sample.in_flight;
+        let mean = period.total_latency / period.successes;
         let load = Load {
-            latency: period.total_latency / period.successes,
+            latency: mean,
+            spread: mean - period.min_latency,
             in_flight: period.total_in_flight as f64 / f64::from(period.successes),
         };
 
@@ -388,9 +401,28 @@ impl AdaptiveLimit {
         }
     }
 
+    /// Makes the ceiling of an overload last, once it is known how long its pause was.
+    fn keep_ceiling(&mut self, ceiling: Ceiling, pause: Duration, now: Instant) {
+        // A firewall counts requests over seconds, so the load at the ban can be far above its limit.
+        let (limit, longest) = match ceiling.is_refusal && pause > MIN_BAN {
+            true => (self.initial(), MAX_CEILING_TIME_AFTER_BAN),
+            false => (ceiling.limit, MAX_CEILING_TIME),
+        };
+        let lasts = (pause * CEILING_PAUSES).min(longest);
+        if lasts > CEILING_TIME {
+            let time = self.lasting.map_or(now, |it| it.time).max(now + lasts);
+            self.lasting = Some(Ceiling {
+                limit,
+                time,
+                ..ceiling
+            });
+            self.set_limit(self.limit, now);
+        }
+    }
+
     /// Moves the limit toward its goal after a success.
     fn raise(&mut self, now: Instant) {
-        let window = self.baseline.unwrap_or(Duration::MAX).max(TARGET_MARGIN);
+        let window = self.baseline.unwrap_or(Duration::MAX).max(target::MARGIN);
         let is_old = |at: &mut Instant| now - *at >= window;
         while self.recent.pop_front_if(is_old).is_some() {}
         if self.recent.len() == MAX_LIMIT {
@@ -415,7 +447,9 @@ impl AdaptiveLimit {
 
         let has_backlog = self.reached_at >= Some(success.departed);
         let latency = now - success.departed;
-        let is_quick = self.baseline.is_some_and(|it| latency <= target(it));
+        let is_quick = self
+            .baseline
+            .is_some_and(|it| latency <= Target::wide(it).latency);
         let requests = match self.last_timeout {
             _ if now - overload.at >= CEILING_TIME && !has_backlog => f64::INFINITY,
             // An equal request that has met no queue shows that there is room for one more.
@@ -504,7 +538,11 @@ impl AdaptiveLimit {
         let patience = CEILING_TIME.saturating_add(self.bounds.timeout);
         if self.raised_at.is_some_and(|at| now - at < patience) || self.lasting(now).is_some() {
             let limit = self.initial().max(in_flight / 2.0);
-            self.suspected.get_or_insert(Ceiling { limit, time: now });
+            self.suspected.get_or_insert(Ceiling {
+                limit,
+                time: now,
+                is_refusal: false,
+            });
         }
 
         self.measurement = None;
@@ -522,13 +560,16 @@ impl AdaptiveLimit {
             self.baseline = Some((baseline + load.latency) / 2);
         }
 
-        let is_congested = load.latency > target(baseline);
+        let target = Target::new(baseline, load);
+        let is_congested = load.latency > target.latency;
         if !is_congested {
             self.good_limit = self.limit;
         }
 
-        let least = self.least_for_latency();
-        let mut limit = self.limit_for(load, baseline).max(least);
+        let least = self.limit.min(target.least_limit(load));
+        let mut limit = target
+            .limit_after(load, self.limit, self.has_measured)
+            .max(least);
         let interval = MEASURE_INTERVAL.max(baseline * MEASURE_ROUND_TRIPS);
         // Measure only if queueing may be holding the limit down. Otherwise the lower limit of a
         // measurement would only delay requests.
@@ -560,22 +601,6 @@ impl AdaptiveLimit {
         }
     }
 
-    /// A few slow requests look like a queue, and would block a lower limit.
-    fn least_for_latency(&self) -> f64 {
-        self.limit.min(INITIAL_LIMIT as f64)
-    }
-
-    fn limit_for(&self, load: Load, baseline: Duration) -> f64 {
-        if load.latency <= baseline.mul_f64(TOLERANCE) + TARGET_MARGIN / 2 {
-            return self.limit * 2.0;
-        }
-        let scale = target(baseline).div_duration_f64(load.latency);
-        match scale < 1.0 {
-            true => (load.in_flight * scale).clamp(self.limit / 2.0, self.limit),
-            false => (load.in_flight * scale).clamp(self.limit, self.limit * 2.0),
-        }
-    }
-
     fn measure(&mut self, measurement: Measurement, load: Load, now: Instant) {
         self.measurement = Some(measurement);
         self.set_limit(self.limit.min(load.in_flight) / 3.0, now);
@@ -601,9 +626,10 @@ impl AdaptiveLimit {
 
         let Measurement { before, least, .. } = measurement;
         self.baseline = Some(load.latency);
-        self.measured_at = now;
+        (self.measured_at, self.has_measured) = (now, true);
 
-        let scale = target(load.latency).div_duration_f64(before.latency);
+        let target = Target::new(load.latency, before);
+        let scale = target.latency.div_duration_f64(before.latency);
         self.set_limit(
             (before.in_flight * scale).min(self.good_limit).max(least),
             now,
@@ -624,8 +650,4 @@ impl AdaptiveLimit {
         let ceiling = self.lasting.filter(|it| now < it.time);
         ceiling.map(|it| it.limit)
     }
-}
-
-fn target(baseline: Duration) -> Duration {
-    baseline.mul_f64(TARGET_FACTOR) + TARGET_MARGIN
 }
