@@ -44,6 +44,9 @@ pub struct BatchSettings {
     /// While requests are in flight, a batch that is not full keeps filling until this long after
     /// the previous one was sent, unless it is flushed. Use it for a destination whose quota counts
     /// requests. Default zero.
+    ///
+    /// Each throttle doubles the interval, up to 250 ms, and it halves again every 10 seconds. While
+    /// it is raised, it also applies to a flush and without requests in flight.
     pub partial_interval: Duration,
     /// The settings for the entries of a [`Sender`](crate::Sender), whose callers wait. With `None`,
     /// which is the default, they are treated like any other entry.

@@ -9,6 +9,7 @@ mod forming;
 mod gathering;
 mod limit;
 mod listing;
+mod quota;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use foldhash::fast::RandomState;
 use tokio::time::Instant;
 
 use self::gathering::{Gathering, GatheringId};
+use self::quota::Spacing;
 use super::feedback::Feedback;
 use super::settings::{BatchSettings, FlushReason, QueueFull};
 use crate::contract::departure::BatchLimit;
-use crate::support::adaptive::AdaptiveLimit;
+use crate::support::adaptive::{AdaptiveLimit, Signal};
 use crate::support::open_files::FileBudget;
 
 /// A map with a fast hasher, because each entry is looked up about a dozen times. The seed is
@@ -182,6 +184,7 @@ pub(super) struct Queue<T> {
     /// When a full batch last had to wait for a request to end.
     limit_reached_at: Option<Instant>,
     last_batch_at: Option<Instant>,
+    spacing: Option<Spacing>,
     next_number: u64,
     /// Entries whose admission number is below this value are sent without waiting for the linger
     /// time.
@@ -211,6 +214,7 @@ impl<T> Queue<T> {
             files: None,
             limit_reached_at: None,
             last_batch_at: None,
+            spacing: None,
             next_number: 0,
             flush_below: 0,
         }
@@ -405,6 +409,7 @@ impl<T> Queue<T> {
         if let Some(last) = self.last_batch_at.filter(|_| self.requests > 0) {
             due = due.max(last + self.settings.partial_interval);
         }
+        let spaced_until = self.spaced_until(now);
         let max_partial = self.settings.max_inflight_partial;
         let reason = if self.ready.entries >= self.settings.max_entries.get() {
             FlushReason::Entries
@@ -412,6 +417,8 @@ impl<T> Queue<T> {
             FlushReason::Bytes
         } else if max_partial.is_some_and(|max| self.requests >= max.get()) {
             return Next::Wait(None);
+        } else if spaced_until.is_some() {
+            return Next::Wait(spaced_until);
         } else if number < self.flush_below {
             FlushReason::Requested
         } else if now >= due {
@@ -423,6 +430,13 @@ impl<T> Queue<T> {
         Next::Send(self.form_batch(reason, now, filter))
     }
 
+    /// Until when recent throttles hold back a batch that is not full, if that is still ahead.
+    fn spaced_until(&mut self, now: Instant) -> Option<Instant> {
+        let base = self.settings.partial_interval;
+        self.spacing.take_if(|it| it.interval(now) <= base);
+        Some(self.last_batch_at? + self.spacing?.interval(now)).filter(|until| now < *until)
+    }
+
     /// Releases the reservation of a finished request.
     pub(super) fn answered(
         &mut self,
@@ -432,6 +446,14 @@ impl<T> Queue<T> {
     ) {
         if !reserved.is_direct {
             self.free_slot(&reserved, feedback, now);
+        }
+
+        let base = self.settings.partial_interval;
+        if let Some(Feedback { departed, .. }) =
+            feedback.filter(|it| it.signal == Signal::Throttled)
+            && !base.is_zero()
+        {
+            self.spacing = Some(Spacing::after_throttle(self.spacing, base, departed, now));
         }
 
         let success = feedback.filter(Feedback::is_success);

@@ -6,16 +6,17 @@ use super::situation::{
     seconds,
 };
 use super::table::{CONSUME, CONSUME_FIFO, ONE_CONSUMER, SEND};
-use crate::test_size::sized;
+use crate::test_size::{first_or_all, sized};
 
 #[test]
 fn steady_fifo_sends_stay_within_the_quota() {
-    for senders in sized(vec![1], vec![1, 3]) {
-        for (program, per_second) in [
+    for senders in sized(vec![1, 3], vec![1, 3, 10]) {
+        let loads = [
             (Program::Library, 500),
             (Program::Library, 1_000),
             (Program::Routed, 1_000),
-        ] {
+        ];
+        for (program, per_second) in first_or_all(if senders == 1 { 3 } else { 1 }, loads) {
             let row = Situation {
                 role: Role::Send { senders },
                 fifo_groups: Some(100),
@@ -31,8 +32,8 @@ fn steady_fifo_sends_stay_within_the_quota() {
             let outcome = run(row, program, 1);
             println!("{program:?}, {per_second} messages a second from {senders}: {outcome:?}");
             assert!(outcome.is_complete());
-            // Processes share the quota, but do not know of each other.
-            assert!(senders > 1 || outcome.p99_wait <= millis(60));
+            // Processes share the quota, and learn of each other only by being throttled.
+            assert!(outcome.p99_wait <= millis(if senders == 1 { 60 } else { 1_000 }));
         }
     }
 }
