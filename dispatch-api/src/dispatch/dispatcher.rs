@@ -25,15 +25,17 @@ use crate::support::stop::Stop;
 /// - A failed delivery returns to the outbox, and uses no capacity until the retry policy makes it
 ///   due again. A `Permanent` error dead-letters it immediately. So does a `Config` error, unless
 ///   it has a grace period or the circuit breaker is open.
-/// - Five consecutive failures of distinct hooks open the circuit breaker of their tenant at that
-///   sink. So do five `Config` errors of a hook that holds back others of its ordering
-///   key. Deliveries then stay in the outbox. Probes follow after 1 second, and up to 1 minute
-///   apart in a long outage.
+/// - After five consecutive failures of a tenant at a sink, and until its next success, it gets about
+///   100 first attempts per second and 30 retries per minute. After a 403 or a throttle, a first
+///   attempt counts as a retry. If the retry policy limits the attempts, retries slow down to 4 per
+///   minute, and with fewer than three attempts, first attempts slow down to 30.
+/// - Five consecutive failures of distinct hooks open the tenant's circuit breaker at that sink. So do
+///   five `Config` errors of a hook that holds back others of its ordering key.
 /// - A throttle pauses its tenant at that sink for the requested time. If a few hooks keep being
 ///   throttled while the tenant's new hooks succeed, only their first attempts pause the others.
 ///   Their retries can do so too if the tenant has few new hooks, or the sink keeps order.
-/// - When five tenants in a row fail or are throttled, the breaker of the whole sink opens. Each
-///   other tenant then gets one request, and the first success closes the breaker.
+/// - When five tenants in a row fail or are throttled, the breaker of the whole sink opens. Its
+///   failing tenants then share one such rate, and the first success closes the breaker.
 /// - Tenants that are slow or hang get a limited share of the request slots and of the claims.
 /// - Waiting for a request slot, a batch or a rate limit is not an attempt.
 /// - A sink that preserves order receives the hooks of one key in the outbox's order. A failed hook
@@ -59,10 +61,10 @@ use crate::support::stop::Stop;
 ///
 /// # When failures delay healthy hooks
 ///
-/// - **A destination keeps failing some hooks.** The tenant's new hooks are still sent within about
-///   30 seconds, or later if the failing requests hang. Older hooks wait behind the failing hooks,
-///   and so do the retries of a hook that has failed often or has many newer failing hooks after it.
-///   If the sink keeps order, the new hooks of their keys wait too.
+/// - **Many hooks of one tenant hang.** Its new hooks wait for a few timeouts, and older ones for the
+///   hanging hooks before them.
+/// - **Many ordering keys of one tenant fail.** The first attempts of its other keys pass them, but a
+///   retry waits for its turn among theirs.
 /// - **The deliveries of many tenants hang at a shared sink.** Other hooks wait for the first
 ///   requests to time out. With 100 such tenants and a `concurrency` of 8, that can take about 15
 ///   timeouts.
@@ -140,8 +142,7 @@ impl<O: Outbox> Dispatcher<O> {
         self.controls.open.borrow().clone()
     }
 
-    /// Ends the delay of the breakers that block this tenant at this sink, so that a probe is sent
-    /// now.
+    /// Lets a tenant that keeps failing or is throttled at this sink send one request now.
     ///
     /// If the tenants share the sink, an empty `tenant` (`""`) selects the sink's own breaker and
     /// the breakers of all its tenants. A sink with one instance per tenant has no such wildcard.

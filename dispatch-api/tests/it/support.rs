@@ -228,10 +228,13 @@ pub(crate) struct Running<O: Outbox = MemoryOutbox> {
 /// Returns host services that allow 4 concurrent deliveries for a sink that has no limit of its
 /// own.
 pub(crate) fn services() -> HostServices {
-    HostServices::new()
-        .with_clock(Arc::new(PausedClock(Instant::now())))
-        .with_sink_concurrency(NonZeroUsize::new(4).unwrap())
-        .with_seed(1)
+    default_services().with_sink_concurrency(NonZeroUsize::new(4).unwrap())
+}
+
+/// The default host services, on the paused clock and with a seed.
+pub(crate) fn default_services() -> HostServices {
+    let clock = Arc::new(PausedClock(Instant::now()));
+    HostServices::new().with_clock(clock).with_seed(1)
 }
 
 /// Starts a dispatcher over these routes.

@@ -129,6 +129,11 @@ impl KeyQueues {
         Some(due)
     }
 
+    pub(super) fn is_head(&self, due: &Due) -> bool {
+        let keys = self.lanes.get(&Scope::of(due));
+        keys.is_some_and(|keys| keys.heads.contains_key(&due.key.1))
+    }
+
     /// Makes a failed delivery the head of its key, unless the key has an older head.
     pub(super) fn block(&mut self, failed: &Due, key: &Arc<str>) -> Blocked {
         let keys = self.lanes.entry(Scope::of(failed)).or_default();

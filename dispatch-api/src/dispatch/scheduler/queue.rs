@@ -108,21 +108,19 @@ impl<T> JobQueue<T> {
         }
     }
 
-    /// Returns the position of the job to start next. A probe prefers a hook that has not failed.
-    pub(super) fn select(&mut self, is_probe: bool, now: Instant) -> Option<usize> {
+    /// Removes the first job that may start now.
+    fn pop_ready(&mut self, now: Instant) -> Option<Queued<T>> {
         loop {
-            let is_preferred = |queued: &Queued<T>| !(is_probe && queued.job.is_retry);
-            let index = self.ready.iter().position(is_preferred).unwrap_or(0);
-            let Sequence::Keyed(name, _) = &self.ready.get(index)?.job.sequence else {
-                return Some(index);
+            let queued = self.ready.pop_front()?;
+            let Sequence::Keyed(name, _) = &queued.job.sequence else {
+                return Some(queued);
             };
             let key = self.keys.get_mut(name)?;
             if !matches!(key.next, Next::Joining(wave) if wave != now) {
-                return Some(index);
+                return Some(queued);
             }
 
             // The job has missed its wave, and belongs to the next one.
-            let queued = self.ready.remove(index)?;
             if key.running == 0 {
                 key.next = Next::Ready;
                 self.ready.push_back(queued);
@@ -134,13 +132,9 @@ impl<T> JobQueue<T> {
         }
     }
 
-    pub(super) fn is_retry(&self, index: usize) -> bool {
-        self.ready.get(index).is_some_and(|it| it.job.is_retry)
-    }
-
-    /// Removes the job that [`JobQueue::select`] has chosen.
-    pub(super) fn start(&mut self, index: usize, now: Instant) -> Option<Starting<T>> {
-        let queued = self.ready.remove(index)?;
+    /// Starts the next job.
+    pub(super) fn start(&mut self, now: Instant) -> Option<Starting<T>> {
+        let queued = self.pop_ready(now)?;
         let Sequence::Keyed(name, wave) = &queued.job.sequence else {
             return Some(Starting { queued, key: None });
         };
@@ -222,8 +216,9 @@ impl<T> JobQueue<T> {
         key.is_some_and(|key| key.last.gate.is_closed())
     }
 
-    pub(super) fn has_ready_first_attempt(&self) -> bool {
-        self.ready.iter().any(|it| !it.job.is_retry)
+    /// Whether this key has a job, which is waiting or running.
+    pub(super) fn has_key(&self, name: &str) -> bool {
+        self.keys.contains_key(name)
     }
 
     pub(super) fn ready(&self) -> usize {

@@ -29,7 +29,7 @@ impl<T> Scheduler<T> {
                 .iter()
                 .filter_map(|tenant| destination.lanes.get_key_value(tenant))
                 .map(|(tenant, lane)| (Some(&**tenant), &lane.breaker));
-            for (tenant, breaker) in lanes.chain([(None, &destination.outage.breaker)]) {
+            for (tenant, breaker) in lanes.chain([(None, &destination.breaker)]) {
                 open.extend(breaker.reported_until().map(|until| OpenBreaker {
                     sink: Arc::clone(&id.sink.name),
                     tenant: match tenant {
@@ -74,10 +74,10 @@ impl<T> Scheduler<T> {
 impl<T> Destination<T> {
     fn describe(&self, id: &DestinationId, sink: &mut SinkReport, now: Instant) {
         // A template sorts before its instances, so `sink` already has the template's breaker.
-        let open_until = sink.open_until.max(self.outage.breaker.reported_until());
+        let open_until = sink.open_until.max(self.breaker.reported_until());
         let limiter = &self.limiter;
         sink.open_until = open_until;
-        sink.succeeded_at = sink.succeeded_at.max(self.outage.breaker.last_success());
+        sink.succeeded_at = sink.succeeded_at.max(self.breaker.last_success());
         sink.concurrency = sink.concurrency.max(limiter.concurrency());
         sink.is_adaptive |= limiter.is_adaptive();
         sink.limited_by = sink.limited_by.or(limiter.limited_by(now));

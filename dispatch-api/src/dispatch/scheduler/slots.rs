@@ -26,7 +26,7 @@
 //! If there are other lanes, a lane takes another slot only while it holds fewer slots than are
 //! free (Containment). Two kinds of lane may take more. A lane that has proved to be fast leaves
 //! just one slot free if there are five or more, and a slow lane among equally slow ones leaves a
-//! quarter.
+//! quarter. The only known lane leaves one slot free while its oldest hooks hang.
 //!
 //! Because the unhealthy lanes share their slots, one that recovers can wait longer than Recovery
 //! allows. A failing lane waits at most until one slow request ends. A slow or hanging lane can

@@ -41,8 +41,9 @@ impl Window {
 /// The kinds of lane that probe a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dispatch) enum Probe {
-    /// The lane has not failed recently.
+    /// The lane is untried, its last request succeeded, or its hooks are overdue.
     Fresh,
+    /// The lane is failing, and follows the pace of the sink.
     Suspect,
 }
 

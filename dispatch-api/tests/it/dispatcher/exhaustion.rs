@@ -11,7 +11,7 @@ use dispatch_api::dispatch::{
 use dispatch_api::message::{EnvelopeId, HeaderField};
 use dispatch_api::plugin::{HostServices, Ordering};
 use dispatch_api::routes::{DeliveryOptions, OrderingKey};
-use dispatch_api::{Envelope, SinkError};
+use dispatch_api::{Envelope, Outcome, SinkError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -308,7 +308,7 @@ fn an_outage_dead_letters_only_the_hooks_that_it_outlasts_by_the_limit() {
 }
 
 #[test]
-fn an_overdue_backlog_does_not_wait_for_the_rounds_of_a_breaker() {
+fn an_overdue_backlog_does_not_wait_for_the_pace_of_retries() {
     // The limit on attempts, and whether there are breakers. Ten attempts take 51 seconds.
     let policies = [(None, true), (NonZeroU32::new(10), true), (None, false)];
     let cases = SETUPS.map(|setup| policies.map(|policy| (setup, policy)));
@@ -322,6 +322,59 @@ fn an_overdue_backlog_does_not_wait_for_the_rounds_of_a_breaker() {
         ensure!(world.pending() == 0, "{} pending", world.pending());
         let calls = world.sink.calls().len();
         ensure!(calls < 700, "{calls} requests");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_backlog_keeps_up_with_ten_hooks_a_second() {
+    // One key, or a key for each hook. Every hook gets a first and a last attempt in the second case.
+    let limit = sized(MINUTE, 10 * MINUTE);
+    let cases = [
+        (Setup::OneByOne, false),
+        (Setup::OneByOne, true),
+        (Setup::Waves, false),
+    ];
+    check_all(cases, async |(setup, has_own_keys)| {
+        let mut world = World::start(setup, limited_to(limit), |_| busy());
+        let per_limit = 10 * limit.as_secs() as u32;
+        for number in 0..5 * per_limit {
+            world.insert(world.hook("acme", number * u32::from(has_own_keys)), None);
+            sleep(SECOND / 10).await;
+        }
+
+        let pending = world.pending();
+        ensure!(pending <= per_limit as usize * 12 / 10, "{pending} pending");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_large_backlog_ends_soon_after_its_retry_limit() {
+    let (hooks, limit) = sized((2_000, HOUR / 2), (100_000, DAY));
+    check_all([false, true], async |has_own_keys| {
+        let mut world = World::start(Setup::Waves, limited_to(limit), |_| busy());
+        for number in 0..hooks {
+            world.insert(world.hook("acme", number * u32::from(has_own_keys)), None);
+        }
+        sleep(limit * 11 / 10).await;
+
+        ensure!(world.pending() == 0, "{} pending", world.pending());
+        Ok(())
+    });
+}
+
+#[test]
+fn an_overdue_backlog_waits_only_for_the_delays_that_its_throttles_request() {
+    check_all(SETUPS, async |setup| {
+        let throttle = SinkError::retry_after(SECOND / 4, Outcome::NotStored, "Throttled", "");
+        let mut world = World::start(setup, limited_to(10 * MINUTE), move |_| {
+            Err(throttle.clone())
+        });
+        world.push(200);
+        sleep(12 * MINUTE).await;
+
+        ensure!(world.pending() == 0, "{} pending", world.pending());
         Ok(())
     });
 }

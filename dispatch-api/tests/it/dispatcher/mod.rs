@@ -10,6 +10,7 @@ mod limits;
 mod namesakes;
 mod open_files;
 mod order;
+mod outcomes;
 mod pausing;
 mod poison;
 mod routing;

@@ -81,11 +81,11 @@ async fn a_key_that_fails_delays_no_other_key_and_recovers_in_order_at_its_old_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_that_blocks_others_is_retried_as_often_as_a_breaker_probes() {
+async fn a_hook_that_blocks_others_is_retried_every_15_seconds_unless_its_attempts_are_limited() {
     // The hooks, the limit on attempts, and the range of the longest backoff in seconds.
     let cases = [
         (100, None, 14..16),
-        (1, None, 240..301),
+        (1, None, 45..46),
         (100, NonZeroU32::new(20), 240..301),
     ];
     for (hooks, max_attempts, backoff) in cases {

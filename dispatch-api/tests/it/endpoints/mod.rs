@@ -3,6 +3,7 @@
 //! `TEST_SIZE=full cargo test --test it endpoints -- --nocapture` prints the table.
 //! `ENDPOINT_SEEDS` selects the random endpoints: `17` or `100..200`.
 
+mod backlogs;
 pub(crate) mod model;
 
 use std::num::NonZeroUsize;

@@ -1,5 +1,6 @@
 //! A destination with a limited capacity, on the paused clock.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -62,6 +63,9 @@ pub(crate) enum Excess {
         rate: usize,
         delay: u32,
     },
+    /// As `Queues`, but a firewall refuses all requests for five minutes once more than this many
+    /// have arrived in ten seconds. The refused ones count too.
+    IsBanned(usize),
 }
 
 impl Model {
@@ -124,12 +128,28 @@ pub(crate) struct Log {
     pub(crate) stored: usize,
     pub(crate) peak: usize,
     pub(crate) crashes: usize,
+    pub(crate) bans: usize,
+    /// The arrivals of the last ten seconds.
+    recent: VecDeque<Duration>,
     in_flight: usize,
     arrivals: u64,
     down_until: Duration,
     /// The second of the latest request, and the number of requests in it.
     quota_second: u64,
     quota_used: usize,
+}
+
+impl Log {
+    /// Counts a request at the firewall.
+    fn is_banned(&mut self, limit: usize, now: Duration) -> bool {
+        self.recent.retain(|at| now - *at < 10 * SECOND);
+        self.recent.push_back(now);
+        if self.recent.len() > limit && self.down_until <= now {
+            self.bans += 1;
+            self.down_until = now + 300 * SECOND;
+        }
+        now < self.down_until
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -204,6 +224,13 @@ impl Endpoint {
 
     fn rejection(&self) -> Option<SinkResult> {
         let (model, now, mut log) = (&self.0.model, self.0.began.elapsed(), self.log());
+        if let Excess::IsBanned(limit) = model.excess
+            && log.is_banned(limit, now)
+        {
+            return Some(Err(SinkError::config("Forbidden", "")
+                .with_status(403)
+                .with_grace_period()));
+        }
         if now < log.down_until || (model.outage.contains(&now.as_secs()) && !model.hangs) {
             return Some(busy());
         }
@@ -218,7 +245,7 @@ impl Endpoint {
             Excess::HasQuota { rate, delay } if log.quota_used > rate => {
                 Some(Err(throttled(delay)))
             }
-            Excess::Queues | Excess::HasQuota { .. } => None,
+            Excess::Queues | Excess::HasQuota { .. } | Excess::IsBanned(_) => None,
             _ if log.in_flight < model.workers => None,
             Excess::Fails => Some(busy()),
             Excess::IsThrottled(delay) => Some(Err(throttled(delay))),

@@ -1,5 +1,7 @@
 //! Applies the verdict of a finished job to its lane, its destination and the adaptive limit.
 
+use std::sync::Arc;
+
 use tokio::time::Instant;
 
 use super::{Destination, SLOW_TO_CLAIM};
@@ -17,7 +19,11 @@ impl<T> Destination<T> {
         now: Instant,
         released: &mut Vec<T>,
     ) {
-        let round = self.outage.breaker.until();
+        let was_open = self.breaker.is_open();
+        let verdict = match verdict {
+            Verdict::Failed(evidence) => Verdict::Failed(self.excuse_outage(permit, evidence)),
+            verdict => verdict,
+        };
         self.apply_verdict(permit, verdict, now, released);
         let lane = self.lane(&permit.tenant, now);
         if lane.breaker.blocked_until(now).is_some() {
@@ -25,13 +31,21 @@ impl<T> Destination<T> {
         }
         lane.finish(permit, now, released);
         self.slots.finished(permit.class);
-        self.outage
-            .breaker
-            .set_running(permit.sink_admission, false);
-        if round.is_none() && self.outage.breaker.is_open() {
+        if !was_open && self.breaker.is_open() {
             self.recall(released);
         }
         self.update_turn(&permit.tenant, now);
+    }
+
+    /// The failure of a retry normally concerns only its hook. An outage turns a whole backlog into
+    /// retries, however, and the next crash must still be noticed.
+    fn excuse_outage(&self, permit: &Permit, mut evidence: Evidence) -> Evidence {
+        let of_lane = self.lanes.get(&permit.tenant).map(|lane| &lane.breaker);
+        let mut breakers = of_lane.into_iter().chain([&self.breaker]);
+        if breakers.any(|breaker| breaker.explains_first_failure(&evidence)) {
+            evidence.failing_since = None;
+        }
+        evidence
     }
 
     /// Updates the state of the lane and of the destination with a job's verdict. A failure affects
@@ -43,6 +57,10 @@ impl<T> Destination<T> {
         now: Instant,
         released: &mut Vec<T>,
     ) {
+        if let Verdict::Failed(evidence) | Verdict::Throttled(evidence, _) = verdict {
+            self.count_failure(permit, evidence, now);
+        }
+
         let Some(lane) = self.lanes.get_mut(&permit.tenant) else {
             return;
         };
@@ -50,7 +68,8 @@ impl<T> Destination<T> {
             Verdict::Succeeded { departed } => {
                 lane.record_latency(now - departed);
                 lane.succeeded(permit, departed, now);
-                self.outage.succeeded(&permit.tenant, departed, now);
+                self.breaker.succeeded(departed, now);
+                self.last_good = Some(Arc::clone(&permit.tenant));
 
                 let best = self.yardstick.best_latency;
                 self.yardstick.best_latency = best.into_iter().chain(lane.latency).min();
@@ -81,15 +100,13 @@ impl<T> Destination<T> {
                 lane.unavailable_since = None;
             }
             Verdict::Failed(evidence) => {
-                self.outage.failed(permit, lane, evidence, now);
-                lane.failed(permit.end, evidence, now);
+                lane.failed(permit, evidence, now, released);
                 self.record_failure(permit, evidence, false, now, released);
             }
             Verdict::Throttled(evidence, throttle) => {
                 let is_sink_working = evidence
                     .failing_since
-                    .is_some_and(|since| self.outage.breaker.has_succeeded_since(since));
-                self.outage.failed(permit, lane, evidence, now);
+                    .is_some_and(|since| self.breaker.has_succeeded_since(since));
                 lane.throttled(permit, throttle, evidence, is_sink_working, now);
                 if permit.sequence.key().is_some() {
                     lane.recall(released);
@@ -170,8 +187,12 @@ impl<T> Destination<T> {
                 adaptive.record(sample, Signal::Throttled, floor, now);
             } else if is_timeout {
                 adaptive.record(sample, Signal::TimedOut, floor, now);
-            } else if evidence.failing_since.is_none() {
-                adaptive.record(sample, Signal::Failed, floor, now);
+            } else if evidence.failing_since.is_none() && !permit.was_paced {
+                let signal = match lane.is_refused() {
+                    true => Signal::Refused,
+                    false => Signal::Failed,
+                };
+                adaptive.record(sample, signal, floor, now);
             }
         }
     }

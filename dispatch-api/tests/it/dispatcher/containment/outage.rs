@@ -150,23 +150,24 @@ impl Outage<'_> {
     }
 
     fn costs_little(&self) -> CheckResult {
-        // The first rounds of a breaker take about 200 probes, and later ones less than one a second.
+        // Each hook may cost one request, and the retries of a lane or sink 40, plus 40 a minute.
         let seconds = (self.during.end - self.during.start).as_secs() as usize;
-        let probes = 200 + seconds;
+        let retries = 40 + seconds * 2 / 3;
 
         for (lane, requests) in &self.lanes {
             let limit = match self.is_held_by_order(requests) {
                 true => HELD_LANE_REQUESTS + seconds / 5,
-                false => probes,
+                false => distinct_hooks(requests) + retries,
             };
             let count = requests.len();
             ensure!(count <= limit, "{lane:?} cost {count} requests");
         }
 
         if self.must_open_sink_breaker() {
-            let limit = (self.scenario.tenants.len() + probes) * self.scenario.nodes.len();
-            let count: usize = self.lanes.values().map(Vec::len).sum();
-            ensure!(count <= limit, "it cost {count} requests");
+            let all = Vec::from_iter(self.lanes.values().flatten().copied());
+            let per_node = self.scenario.tenants.len() + retries;
+            let limit = distinct_hooks(&all) + per_node * self.scenario.nodes.len();
+            ensure!(all.len() <= limit, "it cost {} requests", all.len());
         }
         Ok(())
     }
