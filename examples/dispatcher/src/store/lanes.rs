@@ -76,6 +76,11 @@ impl Lanes {
     /// A delivery waits at this place.
     pub(super) fn wake(&mut self, sink: &SinkId, tenant: &str, place: Place) {
         self.searches.added(sink, tenant, place);
+        self.found(sink, tenant, place);
+    }
+
+    /// Like `wake`, for a delivery that may have been there all along.
+    pub(super) fn found(&mut self, sink: &SinkId, tenant: &str, place: Place) {
         let first = self
             .sinks
             .get(sink)

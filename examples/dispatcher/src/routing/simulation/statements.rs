@@ -163,6 +163,12 @@ impl Database {
     fn start(&self, start: &Start, basis: &Basis) -> (Vec<Range<Time>>, Vec<Place>) {
         let lane = &start.cursor.lane;
         let mut places = self.unclaimed(lane, &start.skipped);
+        places.retain(|place| {
+            let row = &self.pending[&(place.hook, lane.sink.clone())];
+            let is_head = row.entry.as_ref().is_some_and(|entry| entry.is_head);
+            !(start.passes_heads && is_head && row.tries.attempts > 0)
+        });
+
         let mut spans = Vec::new();
         match &start.spans {
             None => {

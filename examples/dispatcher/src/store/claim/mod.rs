@@ -146,7 +146,7 @@ impl NodeState {
         if at.due == BLOCKED {
             return;
         }
-        self.lanes.wake(&at.lane.sink, &at.lane.tenant, at.place());
+        self.lanes.found(&at.lane.sink, &at.lane.tenant, at.place());
         self.poll.record_wake(&at);
     }
 

@@ -180,12 +180,14 @@ impl NodeState {
                 self.preclaims.allow(sink);
             }
 
+            let skipped = claim.skipped_sources(sink, tenant);
             LaneRead {
                 max_bytes: claim.bytes_left(sink, tenant).clamp(1, MAX_BYTES),
                 precedence: claim.precedence(sink, tenant),
                 if_unclaimed: contested.contains(&first.lane).then_some(first.hook),
                 start: Start {
-                    skipped: claim.skipped_sources(sink, tenant),
+                    passes_heads: skipped.is_empty() && claim.passes_blocked_keys(sink, tenant),
+                    skipped,
                     cursor: first,
                     spans: None,
                 },

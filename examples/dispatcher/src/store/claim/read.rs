@@ -11,6 +11,7 @@ use super::plan::{LaneRead, Plan};
 use super::spans::{Basis, Next};
 use crate::model::{Cursor, Delivery, Lane, Outcome, Place, Result, Transition};
 use crate::routing::Gate;
+use crate::store::newest::Reached;
 
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
 /// used up the previous round. The next claim continues from there.
@@ -120,21 +121,30 @@ impl NodeState {
         let reads = plan.reads.iter_mut();
         let mut reads =
             HashMap::<_, _>::from_iter(reads.map(|read| (read.start.cursor.lane.clone(), read)));
-        let mut moved = HashSet::new();
+        let mut reached = HashMap::new();
         for NewestRow { cursor, is_retry } in rows {
+            let is_first = !reached.contains_key(&cursor.lane);
+            reached
+                .entry(cursor.lane.clone())
+                .or_insert(match is_retry {
+                    true => Reached::Bound(cursor.place()),
+                    false => Reached::Untried(cursor.place()),
+                });
+
             if is_retry {
-                // The run of untried deliveries ends here, or the search before it found one.
-                if reads.remove(&cursor.lane).is_some() && !moved.contains(&cursor.lane) {
-                    let first = cursor.place();
-                    self.lanes.searches.stopped(cursor.lane, first, began_at);
-                }
+                // The run of untried deliveries ends here.
+                reads.remove(&cursor.lane);
             } else if let Some(read) = reads.get_mut(&cursor.lane) {
-                if moved.insert(cursor.lane.clone()) {
-                    read.max_rows = 0;
-                }
-                read.max_rows += 1;
+                read.max_rows = if is_first { 1 } else { read.max_rows + 1 };
                 read.start.cursor = cursor;
             }
+        }
+
+        for lane in searches.iter().map(|search| &search.first_skipped.lane) {
+            let reached = reached.remove(lane).unwrap_or(Reached::Beginning);
+            self.lanes
+                .searches
+                .passed_retries(lane.clone(), reached, began_at);
         }
     }
 
@@ -148,8 +158,7 @@ impl NodeState {
             start, ordering, ..
         } in &mut plan.reads
         {
-            let spans = || self.spans.get(&start.cursor.lane, &start.skipped);
-            start.spans = (*ordering != Ordering::None).then(spans);
+            start.spans = (*ordering != Ordering::None).then(|| self.spans.to_read(start));
         }
         self.spans.basis(plan.node)
     }
@@ -213,7 +222,7 @@ impl NodeState {
             } else if read.ordering != Ordering::None {
                 // Its owner serves it. If that node stops, a poll finds the lane again.
                 self.claims.disown(lane);
-                next = None;
+                (next, read.start.passes_heads) = (None, false);
             }
 
             read.if_unclaimed = None;
@@ -222,6 +231,11 @@ impl NodeState {
                 .is_some_and(|next| next.due <= self.clock.now());
             if read.retry_delay > 0 && read.has_more && count == 0 {
                 self.rounds.fence(lane.clone());
+            }
+
+            if read.start.passes_heads {
+                // The heads that it has passed are still there.
+                next = Some(read.start.cursor.clone());
             }
 
             // This read has not seen what a poll found before its start.
@@ -263,10 +277,14 @@ impl NodeState {
             return reads.clear();
         };
         plan.finished_rounds += 1;
-        reads.retain(|read| read.must_check_keys() && read.quota > 0 && read.has_more);
+        reads.retain(|read| {
+            read.quota > 0 && (read.start.passes_heads || read.must_check_keys() && read.has_more)
+        });
         let lanes = reads.len();
         for read in reads {
-            read.max_rows = read.quota.max(rows / lanes);
+            // If nothing else is due, it is the turn of the heads.
+            read.start.passes_heads &= read.has_more;
+            read.max_rows = read.quota.max(if read.has_more { rows / lanes } else { 0 });
         }
     }
 

@@ -81,6 +81,11 @@ impl NodeState {
             pending.retain(|cursor| !retries.contains(&cursor.hook));
         }
 
+        for released in &pending {
+            let Lane { sink, tenant } = &released.lane;
+            self.lanes.searches.added(sink, tenant, released.place());
+        }
+
         self.spans.advance(&owned.basis, &owned.starts, &next);
         pending.extend(next.into_cursors().into_values());
         let has_woken = !pending.is_empty();

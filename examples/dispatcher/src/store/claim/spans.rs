@@ -9,6 +9,9 @@
 //!
 //! `starts.sql` combines the two in the statement that reads the lane, and `next.sql` advances both.
 //! A lane that the node has not read since its last full poll is read whole.
+//!
+//! A read that passes the failed heads has spans of its own, which need not include those. A head that
+//! becomes a follower stays behind an older one, and its release is a change like any other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -93,6 +96,8 @@ pub(crate) struct Start {
     /// The sources whose deliveries this node leaves alone.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<String>,
+    /// Whether it passes the heads that have failed. It then skips no source.
+    pub(crate) passes_heads: bool,
 }
 
 /// The result of `next.sql`.
@@ -110,6 +115,12 @@ pub(crate) struct SpanRow {
     #[serde(flatten)]
     pub(crate) first: Cursor,
     pub(crate) until: i64,
+}
+
+impl SpanRow {
+    fn span(&self) -> Range<i64> {
+        self.first.due..self.until
+    }
 }
 
 impl Next {
@@ -133,13 +144,22 @@ struct KnownLane {
 pub(crate) struct LaneSpans {
     basis: Basis,
     lanes: HashMap<Lane, KnownLane>,
+    unblocked: HashMap<Lane, Unblocked>,
+}
+
+/// The spans of a lane's deliveries other than its failed heads.
+#[derive(Debug)]
+struct Unblocked {
+    spans: Spans,
+    /// Whether the lane has been read this way since the last full poll.
+    is_used: bool,
 }
 
 impl LaneSpans {
     /// Forgets all lanes after a full poll, which also bounds their number. Without a mark, every
     /// lane is read whole.
     pub(crate) fn restart(&mut self, mark: Option<Mark>) {
-        self.lanes = HashMap::new();
+        (self.lanes, self.unblocked) = Default::default();
         self.basis = Basis {
             mark,
             sinks: Some(BTreeSet::new()),
@@ -149,21 +169,24 @@ impl LaneSpans {
     }
 
     /// Replaces `restart` if no change has been lost since the last statement. The lanes with skipped
-    /// sources stay, because reading one whole would pass over all those deliveries again.
+    /// sources or heads stay, because reading one whole would pass over all those deliveries again.
     pub(crate) fn renew(&mut self, mark: Mark) {
         self.lanes.retain(|_, known| !known.skipped.is_empty());
-        if self.lanes.is_empty() {
+        self.unblocked
+            .retain(|_, it| std::mem::take(&mut it.is_used));
+        if self.is_empty() {
             return self.restart(Some(mark));
         }
 
-        let sinks = BTreeSet::from_iter(self.lanes.keys().map(|lane| lane.sink.clone()));
+        let lanes = self.lanes.keys().chain(self.unblocked.keys());
+        let sinks = BTreeSet::from_iter(lanes.map(|lane| lane.sink.clone()));
         self.basis.sinks = Some(sinks).filter(|sinks| sinks.len() <= MAX_LISTED_SINKS);
         self.basis.mark = Some(mark);
         self.basis.version += 1;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
+        self.lanes.is_empty() && self.unblocked.is_empty()
     }
 
     pub(crate) fn has_mark_of(&self, node: i64) -> bool {
@@ -180,8 +203,16 @@ impl LaneSpans {
         basis
     }
 
+    pub(crate) fn to_read(&self, start: &Start) -> Spans {
+        let lane = &start.cursor.lane;
+        match self.unblocked.get(lane).filter(|_| start.passes_heads) {
+            Some(unblocked) => unblocked.spans.clone(),
+            None => self.get(lane, &start.skipped),
+        }
+    }
+
     /// The spans for a read that skips these sources.
-    pub(crate) fn get(&self, lane: &Lane, skipped: &[String]) -> Spans {
+    fn get(&self, lane: &Lane, skipped: &[String]) -> Spans {
         let applies = |known: &&KnownLane| known.skipped.iter().all(|name| skipped.contains(name));
         let known = self.lanes.get(lane).filter(applies);
         known.map_or_else(Spans::all, |known| known.spans.clone())
@@ -199,6 +230,7 @@ impl LaneSpans {
             },
             spans: Some(self.get(lane, &skipped)),
             skipped,
+            passes_heads: false,
         }
     }
 
@@ -220,12 +252,23 @@ impl LaneSpans {
         }
 
         // Wider spans still hold with the previous snapshot, so this outdates no running statement.
-        self.extend(&next.changed);
+        for row in &next.changed {
+            let lane = &row.first.lane;
+            let all = self.lanes.get_mut(lane).map(|it| &mut it.spans);
+            let unblocked = self.unblocked.get_mut(lane).map(|it| &mut it.spans);
+            all.into_iter()
+                .chain(unblocked)
+                .for_each(|spans| spans.add(row.span()));
+        }
+
+        let mut found = HashMap::<&Lane, Spans>::new();
+        for row in &next.found {
+            found.entry(&row.first.lane).or_default().add(row.span());
+        }
         for start in starts {
-            self.set(start, Spans::default());
+            self.set(start, found.remove(&start.cursor.lane).unwrap_or_default());
             self.basis.version += 1;
         }
-        self.extend(&next.found);
         self.basis.snapshot.clone_from(&next.snapshot);
     }
 
@@ -237,14 +280,11 @@ impl LaneSpans {
         self.basis
             .sinks
             .take_if(|sinks| sinks.len() > MAX_LISTED_SINKS);
-        self.lanes.insert(lane, KnownLane { spans, skipped });
-    }
-
-    fn extend(&mut self, rows: &[SpanRow]) {
-        for SpanRow { first, until } in rows {
-            if let Some(known) = self.lanes.get_mut(&first.lane) {
-                known.spans.add(first.due..*until);
-            }
+        if start.passes_heads {
+            let is_used = true;
+            self.unblocked.insert(lane, Unblocked { spans, is_used });
+        } else {
+            self.lanes.insert(lane, KnownLane { spans, skipped });
         }
     }
 }

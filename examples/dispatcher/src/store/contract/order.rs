@@ -21,6 +21,8 @@ use crate::wait::until;
 on_both_stores!(
     a_blocked_key_survives_a_restart_and_is_released_in_order,
     a_key_keeps_its_order_through_repeated_failures,
+    healthy_keys_pass_many_failing_ones,
+    healthy_keys_pass_many_failing_ones_under_strict_order,
     a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head,
     a_sink_without_order_releases_the_keys_that_strict_order_had_blocked,
     a_backlog_that_was_blocked_under_another_ordering_key_is_delivered,
@@ -29,6 +31,8 @@ on_both_stores!(
 
 /// The key whose hooks fail while the destination is down.
 const FAILING: u64 = 0;
+/// So do those of every key from this one on.
+const FIRST_OF_MANY: u64 = 1_000;
 
 #[derive(Debug, Default)]
 struct Destination {
@@ -53,7 +57,7 @@ impl Sink for Client {
         let body: Value = serde_json::from_slice(hook.body()).unwrap();
         let [key, number] = ["key", "number"].map(|field| body[field].as_u64().unwrap());
         let is_flaky = self.0.flaky_every.is_some_and(|it| number % it == 0);
-        if key == FAILING && self.0.is_down.load(SeqCst)
+        if (key == FAILING || key >= FIRST_OF_MANY) && self.0.is_down.load(SeqCst)
             || is_flaky && ctx.attempt_number().get() == 1
         {
             return Err(transient());
@@ -177,6 +181,47 @@ async fn a_key_keeps_its_order_through_repeated_failures(store: Fixture) {
         destination.expect(key, 0..100).await;
     }
     expect_no_queues(&store, 0).await;
+}
+
+async fn healthy_keys_pass_many_failing_ones(store: Fixture) {
+    pass_failing_keys(&store, false).await;
+}
+
+async fn healthy_keys_pass_many_failing_ones_under_strict_order(store: Fixture) {
+    pass_failing_keys(&store, true).await;
+}
+
+/// Trying each failing key in turn would take longer than a test waits.
+async fn pass_failing_keys(store: &Fixture, is_strict: bool) {
+    let (destination, keys) = (Destination::down(), FIRST_OF_MANY..FIRST_OF_MANY + 250);
+    join_all(keys.clone().map(|key| add(store, key, 0..2))).await;
+    let table = destination.table(Ordering::PerKey, is_strict);
+    let _node = Node::start(store.store.clone(), table).await;
+    until("the retries of the failing keys are due", async || {
+        let blocked = store.blocked_keys(&filter(json!({})), 1_000).await.unwrap();
+        let now = store.overview().await.unwrap().now;
+        let due = blocked.iter().filter(|it| it.next_try_at <= now);
+        blocked.len() == 250 && due.count() > 200
+    })
+    .await;
+
+    join_all([
+        add(store, 1, 0..20),
+        add(store, 2, 0..20),
+        add(store, FIRST_OF_MANY, 2..4),
+    ])
+    .await;
+    destination.expect(1, 0..20).await;
+    destination.expect(2, 0..20).await;
+
+    destination.is_down.store(false, SeqCst);
+    store.set_paused("main", false).await.unwrap();
+    for key in keys {
+        destination
+            .expect(key, 0..if key == FIRST_OF_MANY { 4 } else { 2 })
+            .await;
+    }
+    expect_no_queues(store, 0).await;
 }
 
 async fn a_key_continues_in_order_once_an_operator_has_dead_lettered_its_head(store: Fixture) {

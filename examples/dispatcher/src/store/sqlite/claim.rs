@@ -13,13 +13,13 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use dispatch_api::__private::{NEWEST_RETRY_WINDOW, choose_retry};
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{Connection, ErrorCode, Row, params};
 
 use super::key_queue::Role;
+use super::search::Read;
 use super::writer::Writer;
 use crate::database::body;
 use crate::model::DeliveryState::Pending;
@@ -27,7 +27,6 @@ use crate::model::{BLOCKED, Delivery, Lane, Origin, Place, SinkId, Target, corru
 use crate::routing::Gate;
 use crate::store::Key;
 use crate::store::lanes::{Claimed, LONGEST_TURN};
-use crate::store::newest::{MAX_RETRIES_READ, candidate};
 
 /// Limits the work of a claim, because ingest waits meanwhile. `claim_lanes` stops after the pass
 /// that reaches this many deliveries, and `assign_keys` divides this many among its lanes.
@@ -41,15 +40,6 @@ static LANE: LazyLock<String> = LazyLock::new(|| {
         "SELECT due, hook, attempts, first_at, maybe_stored, replay, origin, grace_at FROM deliveries INDEXED BY due
          WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND (due, hook) >= (?3, ?4) AND due < {BLOCKED}
          ORDER BY due, hook"
-    )
-});
-
-/// The deliveries of a lane that are due after `?3` and come before a position, newest first.
-static NEWEST: LazyLock<String> = LazyLock::new(|| {
-    format!(
-        "SELECT due, hook, attempts FROM deliveries INDEXED BY due
-         WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND due > ?3 AND (due, hook) < (?4, ?5)
-         ORDER BY due DESC, hook DESC"
     )
 });
 
@@ -191,20 +181,8 @@ impl Writer {
         let skipped = claim.skipped_sources(sink, tenant);
         let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
 
-        // For a failing lane, the dispatcher may request the newest deliveries. If there are any,
-        // start at the oldest of those found instead of at the cursor.
-        let newest = if claim.wants_newest_retry(sink, tenant)
-            && let Some(retry) = self.newest_retry(lane, round.now)?
-        {
-            vec![retry]
-        } else if claim.wants_newest(sink, tenant) {
-            self.newest_untried(lane, turn, round.now)?
-        } else {
-            Vec::new()
-        };
-        let (start, turn) = newest
-            .last()
-            .map_or((first, turn), |start| (*start, newest.len()));
+        let Read { start, turn } =
+            self.choose_read(claim, lane, Read { start: first, turn }, round.now)?;
 
         let mut statement = self.db.prepare_cached(&LANE)?;
         let from = params![sink, tenant, start.due, start.hook];
@@ -265,7 +243,7 @@ impl Writer {
         }
         drop(statement);
 
-        // After a jump to the newest deliveries, the older ones remain, so the cursor stays.
+        // After a jump past failing deliveries, those remain, so the cursor stays.
         let next = if start == first { next } else { Some(first) };
         self.lanes.served(lane, claimed, next);
         round.claimed += claimed;
@@ -276,68 +254,6 @@ impl Writer {
             }
         }
         Ok(())
-    }
-
-    /// The lane's retry that takes precedence over its untried deliveries, if any.
-    fn newest_retry(&self, lane: &Lane, now: i64) -> rusqlite::Result<Option<Place>> {
-        let Lane { sink, tenant } = lane;
-        let mut statement = self.db.prepare_cached(&NEWEST)?;
-        let mut rows = statement.query(params![sink, tenant, i64::MIN, now, i64::MAX])?;
-
-        let mut recent = Vec::new();
-        while recent.len() < NEWEST_RETRY_WINDOW
-            && let Some(row) = rows.next()?
-        {
-            let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
-            if !self.lanes.claimed.contains_key(&(hook, sink.clone())) {
-                recent.push(candidate(Place { due, hook }, attempts));
-            }
-        }
-        Ok(choose_retry(recent))
-    }
-
-    /// The lane's last run of unclaimed deliveries that were never tried, newest first.
-    fn newest_untried(
-        &mut self,
-        lane: &Lane,
-        limit: usize,
-        now: i64,
-    ) -> rusqlite::Result<Vec<Place>> {
-        let Lane { sink, tenant } = lane;
-        let skip = self.lanes.searches.skip(lane, now);
-        let mut statement = self.db.prepare_cached(&NEWEST)?;
-        let (mut run, mut retries) = (Vec::new(), 0);
-
-        // An earlier search found only retries in the range `skip`. Read the rows that are newer
-        // than that range, and then the older ones.
-        for part in [
-            params![sink, tenant, skip.last_due, now, i64::MAX],
-            params![sink, tenant, i64::MIN, skip.first.due, skip.first.hook],
-        ] {
-            let mut rows = statement.query(part)?;
-            while run.len() < limit
-                && let Some(row) = rows.next()?
-            {
-                let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
-                if self.lanes.claimed.contains_key(&(hook, sink.clone())) {
-                    continue;
-                }
-                match attempts {
-                    0 => run.push(Place { due, hook }),
-                    _ if run.is_empty() => retries += 1,
-                    _ => break,
-                }
-                if retries == MAX_RETRIES_READ {
-                    let first = Place { due, hook };
-                    self.lanes.searches.stopped(lane.clone(), first, now);
-                    return Ok(run);
-                }
-            }
-            if !run.is_empty() {
-                break;
-            }
-        }
-        Ok(run)
     }
 
     /// Returns the hook's ordering key, if an older hook is its head.

@@ -44,6 +44,7 @@ due AS MATERIALIZED (
                 -- A throttled retry keeps its position, which only strict order protects by its key.
                 AND (d.attempts = 0 OR ordering <> 'strict' OR d.due <= (SELECT now_ms()) - retry_delay)
                 AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
+                AND (passes_heads IS NOT TRUE OR d.attempts = 0 OR (SELECT is_head FROM key_queue q WHERE q.hook = d.hook AND q.sink = d.sink) IS DISTINCT FROM 1)
             ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE) d
         LIMIT lane.max_rows) d
     WHERE ordering <> 'none' AND NOT is_fenced),

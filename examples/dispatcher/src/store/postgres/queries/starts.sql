@@ -19,7 +19,7 @@ change AS MATERIALIZED (
     WHERE last_due IS NOT NULL AND (sink = ANY((SELECT sinks FROM basis)::text[])) IS NOT FALSE
     GROUP BY sink, tenant),
 start AS MATERIALIZED (
-    SELECT number, sink, tenant, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, own_lanes, left_sinks, due,
+    SELECT number, sink, tenant, skipped, passes_heads, ordering, max_rows, retry_delay, is_restricted, max_bytes, own_lanes, left_sinks, due,
         CASE WHEN spans IS NULL THEN hook ELSE 0 END AS hook,
         -- Parked deliveries are left out.
         '{[,{BLOCKED})}' * CASE
@@ -32,7 +32,7 @@ start AS MATERIALIZED (
         END AS spans
     FROM ROWS FROM (
         json_to_recordset($1::text::json) AS (
-            sink text, tenant text, due bigint, hook bigint, spans int8multirange, skipped text[],
+            sink text, tenant text, due bigint, hook bigint, spans int8multirange, skipped text[], passes_heads boolean,
             ordering text, max_rows bigint, retry_delay bigint, is_restricted boolean, max_bytes bigint, own_lanes text[], left_sinks text[])
     ) WITH ORDINALITY AS l(
-        sink, tenant, due, hook, spans, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, own_lanes, left_sinks, number)),
+        sink, tenant, due, hook, spans, skipped, passes_heads, ordering, max_rows, retry_delay, is_restricted, max_bytes, own_lanes, left_sinks, number)),
