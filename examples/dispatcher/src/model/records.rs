@@ -256,7 +256,7 @@ pub(crate) struct Backlog {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadLettered {
     pub(crate) dead_lettered: usize,
-    /// Matches that were left unchanged because a dispatcher had claimed them.
+    /// Matches that were left unchanged because they stayed in flight.
     pub(crate) in_flight: usize,
     /// The sinks of those matches.
     #[serde(skip)]

@@ -47,6 +47,8 @@ pub(super) struct Findings {
     pub(super) is_adaptive: bool,
     /// It has blocked keys, and not only those of paused tenants.
     pub(super) is_blocked: bool,
+    /// Some node has errors that single hooks cannot explain, such as refused connections or throttles.
+    pub(super) is_unavailable: bool,
     /// The tenants whose oldest retry blocks its ordering key.
     pub(super) blocked: BTreeSet<Arc<str>>,
     /// The last attempt of some tenant has failed. Otherwise only stored retries show failures, as
@@ -186,6 +188,7 @@ impl NodeReports {
             is_adaptive: self.summaries().any(|node| node.is_adaptive),
             is_blocked: sink.blocked_keys > 0
                 && (!blocked.is_empty() || blocked_and_paused.is_empty()),
+            is_unavailable: self.troubles().any(|it| it.state != TroubleState::Failing),
             blocked,
             is_failing_now: !down.is_empty() || troubled.any(|tenant| is_active(tenant)),
             backlog_ms: unhindered.map(|(_, due)| now - due).fold(0, i64::max),

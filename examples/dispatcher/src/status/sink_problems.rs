@@ -30,7 +30,9 @@ pub(super) fn of_sinks(sinks: &[Assessed], total: Option<usize>) -> Vec<Problem>
     for group in summarize(whole.iter().map(|sink| &sink.status)) {
         let members = whole.iter().copied();
         let members = members.filter(|sink| sink.status.state == group.state);
-        found.extend(of_group(&group, total, is_in_backoff).map(|it| affecting(it, members)));
+        let is_only_blocked = members.clone().all(Assessed::is_only_blocked);
+        let problem = of_group(&group, total, is_in_backoff, is_only_blocked);
+        found.extend(problem.map(|it| affecting(it, members)));
     }
 
     // A sink has one state, but each of its tenants may have another problem.
@@ -64,6 +66,11 @@ impl Assessed {
     /// Whether it counts as failing only because of earlier attempts.
     fn is_in_backoff(&self) -> bool {
         self.status.state == SinkHealth::Failing && !self.findings.is_failing_now
+    }
+
+    /// Whether the hooks that block its keys can explain all its failures.
+    fn is_only_blocked(&self) -> bool {
+        self.findings.is_blocked && !self.findings.is_unavailable
     }
 
     fn blocks(&self, tenant: &str) -> bool {
@@ -280,6 +287,7 @@ fn of_group(
     group: &SinkGroup,
     total: Option<usize>,
     is_in_backoff: impl Fn(&str) -> bool,
+    is_only_blocked: bool,
 ) -> Option<Problem> {
     let first = group.examples.first()?;
     let is_in_backoff = is_in_backoff(&first.name);
@@ -297,8 +305,9 @@ fn of_group(
     };
 
     let affected = names(group.examples.iter().map(|sink| &sink.name), group.count);
+    let keys = counted(group.blocked_keys, "ordering key");
+    let is_down_by_keys = kind == Kind::SinkDown && is_only_blocked;
     let (count, summary) = if kind == Kind::BlockedKeys {
-        let keys = counted(group.blocked_keys, "ordering key");
         (
             group.blocked_keys,
             format!("Failing hooks block {keys} at {affected}."),
@@ -313,7 +322,8 @@ fn of_group(
             }
             None => format!("The sink {affected} is {condition}."),
         };
-        (count, state + &backlog(group))
+        let cause = is_down_by_keys.then(|| format!(" Failing hooks block {keys}."));
+        (count, state + &cause.unwrap_or_default() + &backlog(group))
     };
 
     let mut advice = sink_advice(first, is_in_backoff);
@@ -328,6 +338,7 @@ fn of_group(
     let name = argument(&first.name);
     let command = match kind {
         Kind::BlockedKeys => "dispatcher blocked".to_owned(),
+        Kind::SinkDown if is_down_by_keys => "dispatcher blocked".to_owned(),
         Kind::SinkDown if group.waiting == 0 => "dispatcher dead-letters".to_owned(),
         Kind::SinkDown | Kind::SinkPaused => format!("dispatcher resume {name}"),
         _ if is_in_backoff => format!("dispatcher resume {name}"),

@@ -7,7 +7,9 @@ use super::lanes::NodeReports;
 use super::problem::{Level, Problem, ProblemKind as Kind};
 use super::sink_problems::{of_sinks, shared_sink};
 use super::sinks::{Assessed, describe};
-use crate::store::report::{LimitedBy, Retries, Retry, SinkReport, Trouble, TroubleState};
+use crate::store::report::{
+    DOWN_AFTER_MS, History, LimitedBy, Retries, Retry, SinkReport, Trouble, TroubleState,
+};
 use crate::store::{LastError, SinkState};
 use crate::test_size::sized;
 
@@ -279,5 +281,37 @@ fn a_sink_that_is_down_points_to_its_blocked_keys() {
             "{problem:?}"
         );
         assert!(problem.summary.ends_with("due or failing for 20 s."));
+    }
+}
+
+#[test]
+fn a_sink_that_is_down_only_for_a_blocked_key_keeps_saying_so() {
+    // The node's report: errors that may concern one hook, refused connections, or throttles.
+    for (state, command) in [
+        (TroubleState::Failing, "dispatcher blocked"),
+        (TroubleState::Down, "dispatcher resume main"),
+        (TroubleState::Throttled, "dispatcher resume main"),
+    ] {
+        let mut world = World::new([Truth::Blocked]);
+        (world.nodes[0].summary, world.sink.delivered_at) = Default::default();
+        let trouble = world.nodes[0].lanes.get_mut("0").unwrap();
+        trouble.state = state;
+        let history = History {
+            retrying_since: Some(NOW - DOWN_AFTER_MS),
+            pending: 3,
+            error: Some(trouble.error.clone()),
+            ..History::default()
+        };
+        let histories = world.retries.histories.entry("main".into());
+        histories.or_default().insert("0".into(), history);
+
+        let problem = world.assess().1.remove(0);
+
+        assert_eq!(
+            (problem.kind, problem.command.as_deref()),
+            (Kind::SinkDown, Some(command))
+        );
+        let names_keys = problem.summary.contains("block 1 ordering key");
+        assert_eq!(names_keys, state == TroubleState::Failing, "{problem:?}");
     }
 }

@@ -59,12 +59,12 @@ const row = (entry) => ({
 export function abandon(id, sink) {
   const dialog = {
     title: `Abandon the delivery to ${sink}`,
-    text: `The hook ${id} becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.`,
+    text: `The hook ${id} becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it. If an attempt is in flight, this waits until it ends.`,
     go: 'Abandon 1 hook',
     danger: true,
     async run() {
       const result = await (await request('POST', 'dlq', { body: { id, sink } })).json();
-      if (result.in_flight) throw new Error('The hook is in flight. Try again when its attempt has finished.');
+      if (result.in_flight) throw new Error('Its attempt is still in flight. Try again.');
     },
   };
   return may('dlq:write') && button('Abandon', () => ask(dialog), dialog.title);

@@ -140,7 +140,7 @@ function requestFacts(record) {
  */
 function deliveryRows(id, delivery, hold) {
   const { sink, due_at: due, ended_at: ended, took_ms: took, blocked_by: head } = delivery;
-  const scheduled = due && due > now() ? `next attempt in ${duration(due - now())}` : 'due now';
+  const scheduled = due && due > now() ? `next attempt in ${duration(due - now())}` : 'due or in flight';
   const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : (hold ?? scheduled);
   const cells = [
     sink,

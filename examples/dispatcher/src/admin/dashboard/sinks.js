@@ -47,11 +47,13 @@ export function action(verb, { name, waiting }) {
 
 function state(sink, tenant) {
   if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused with its tenant, or with all deliveries';
-  if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name, tenant });
+  const keys = link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name, tenant });
+  if (sink.state === 'blocked') return keys;
   const lanes = (text) => link(text, 'lanes', { sink: sink.name, tenant });
   if (sink.state === 'down') {
     const rest = sink.next_try_at - now();
-    return lanes(rest > 0 ? `down, next probe in ${duration(rest)}` : 'down, probing');
+    const down = lanes(rest > 0 ? `down, next probe in ${duration(rest)}` : 'down, probing');
+    return sink.blocked_keys ? h('span', {}, down, ', ', keys) : down;
   }
   if (sink.failing_nodes.length) return lanes(`failing on ${count(sink.failing_nodes.length, 'node')}`);
   if (sink.tenants_failing) return lanes(`failing for ${count(sink.tenants_failing, 'tenant')}`);

@@ -44,7 +44,7 @@ export function notices(status) {
  * @param {Status} status
  * @param {string} [selected]
  */
-function nextStep({ kind, level, sink, source_id, tenant_id: affected }, status, selected) {
+function nextStep({ kind, level, command, sink, source_id, tenant_id: affected }, status, selected) {
   const tenant = selected ?? affected;
   /** @type {(what: string, view: string, query?: object) => unknown} */
   const show = (what, view, query) => mayOpen(view) && link(`Show ${what}`, view, { tenant: selected, ...query });
@@ -60,6 +60,7 @@ function nextStep({ kind, level, sink, source_id, tenant_id: affected }, status,
     case 'quarantine':
       return show('the quarantine', 'rejected');
     case 'sink_down':
+      if (command === 'dispatcher blocked') return show('the blocking hooks', 'blocked', { sink });
       return (only && action('retry', only)) || show('the sinks', 'sinks');
     case 'sink_paused':
       return (only && action('resume', only)) || show('the sinks', 'sinks');

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::selection::restrict;
 use super::{ApiResult, Caller, Context};
@@ -20,6 +20,10 @@ use crate::model::DeadLetterCursor;
 const MAX_COUNTED: usize = 10_000;
 /// The waits for recalled deliveries to return to the store. Their sink sends nothing meanwhile.
 const RECALL_DELAYS_MS: [u64; 4] = [20, 80, 200, 700];
+/// How long a request waits for attempts in flight: longer than one takes by default.
+const ATTEMPT_WAIT: Duration = Duration::from_secs(35);
+/// Shorter than the shortest default backoff, so that no further attempt starts in between.
+const ATTEMPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// List dead letters
 #[utoipa::path(get, path = "/v1/dlq", tag = "dlq", params(DeliveryFilter, Paging), responses(
@@ -91,6 +95,9 @@ pub(super) async fn discard_dead_letters(
 }
 
 /// Dead-letter up to 10,000 pending deliveries
+///
+/// A delivery in flight is dead-lettered when its attempt fails. The request waits for that for up to
+/// 35 seconds.
 #[utoipa::path(
     post, path = "/v1/dlq", tag = "dlq",
     request_body(content = Filtered<DeliveryFilter, AbandonOptions>, example = json!({"sink": "billing"})),
@@ -111,20 +118,28 @@ pub(super) async fn abandon_deliveries(
     let store = operator.store.backend();
     let mut result = store.dead_letter(&filter, as_of).await?;
 
-    // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled. A client
-    // that polls for those that were really sent must not hold their sinks again and again.
-    if as_of.is_none() || result.dead_lettered > 0 {
-        let sinks = result.in_flight_at.iter().cloned();
-        let _holds: Vec<_> = sinks.map(|sink| operator.dispatcher.hold(sink)).collect();
-        for delay in RECALL_DELAYS_MS {
-            if result.in_flight == 0 || result.more {
-                break;
-            }
-            sleep(Duration::from_millis(delay)).await;
-            let earlier = result.dead_lettered;
-            result = store.dead_letter(&filter, Some(result.as_of)).await?;
-            result.dead_lettered += earlier;
+    let repeat = async |earlier: DeadLettered, delay| {
+        sleep(delay).await;
+        let mut result = store.dead_letter(&filter, Some(earlier.as_of)).await?;
+        result.dead_lettered += earlier.dead_lettered;
+        ApiResult::Ok(result)
+    };
+    let is_done = |result: &DeadLettered| result.in_flight == 0 || result.more;
+
+    // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled.
+    let sinks = result.in_flight_at.iter().cloned();
+    let holds = Vec::from_iter(sinks.map(|sink| operator.dispatcher.hold(sink)));
+    for delay in RECALL_DELAYS_MS {
+        if !is_done(&result) {
+            result = repeat(result, Duration::from_millis(delay)).await?;
         }
+    }
+    drop(holds);
+
+    // The others have been sent. Their sinks serve the other tenants meanwhile.
+    let deadline = Instant::now() + ATTEMPT_WAIT;
+    while !is_done(&result) && Instant::now() < deadline {
+        result = repeat(result, ATTEMPT_POLL_INTERVAL).await?;
     }
 
     if result.dead_lettered > 0 {

@@ -14,7 +14,7 @@ use crate::ingest::Preset;
 use crate::model::{DeliveryRecord, DeliveryState, FailureRecord};
 use crate::tenant::DEFAULT_TENANT;
 
-/// Longer than the default timeout of an HTTP sink, and than the delay of a circuit breaker.
+/// Longer than the default timeout of an HTTP sink, and than the pace of a failing destination.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

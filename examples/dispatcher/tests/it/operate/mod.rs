@@ -475,6 +475,29 @@ async fn an_operator_finds_the_hook_that_blocks_a_key_and_abandons_it() {
     assert_eq!(api.get("/v1/dlq").await["entries"][0]["id"], hook);
 }
 
+async fn a_hook_in_flight_is_abandoned_when_its_attempt_ends() {
+    let server = server_with(&["hooks.fifo"]).await;
+    server.fault(Operation::SendMessageBatch, Fault::silence().always());
+    let sink = sqs_sink(&server.queue_url("hooks.fifo")).replace("_ms = 30000", "_ms = 3000");
+    let config = config(&sink, 0).replace("base_ms = 10", "base_ms = 200");
+    let workplace = Workplace::new(&config);
+    let service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    assert_eq!(post(&api.1, &service.url, 0).await, Some(201));
+    until("the hook is in flight", async || {
+        !server.requests().is_empty()
+    })
+    .await;
+
+    let (status, result) = api.post("/v1/dlq", json!({"sink": "main"})).await;
+
+    assert_eq!(status, 200);
+    assert_eq!(
+        (&result["dead_lettered"], &result["in_flight"]),
+        (&json!(1), &json!(0))
+    );
+}
+
 async fn the_backlog_of_a_tenant_removed_at_a_restart_never_reaches_the_shared_sink() {
     let server = server_with(&["hooks", "acme"]).await;
     let shared = config(&sqs_sink(&server.queue_url("hooks")), 0);
@@ -676,6 +699,7 @@ on_both_stores!(
     a_destructive_request_never_misreads_its_filter,
     an_operator_finds_the_hook_that_blocks_a_key_and_abandons_it,
     the_backlog_of_a_tenant_removed_at_a_restart_never_reaches_the_shared_sink,
+    a_hook_in_flight_is_abandoned_when_its_attempt_ends,
     abandoning_recalls_the_hooks_that_wait_for_a_rate_limit,
     on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order,
     a_paused_node_accepts_hooks_and_delivers_them_after_a_restart_without_the_setting,
