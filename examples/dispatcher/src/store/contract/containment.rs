@@ -36,8 +36,8 @@ on_both_stores!(
     dead_letters_leave_other_tenants_some_history,
 );
 
-/// Fails the hooks whose body is `poison`, and the first request whose body is `flaky`. It counts the
-/// requests.
+/// Fails the hooks whose body is `poison` or `forbidden`, and the first request whose body is `flaky`.
+/// It counts the requests.
 #[derive(Debug, Default)]
 struct Picky(Mutex<Requests>);
 
@@ -58,6 +58,9 @@ impl Sink for Picky {
         let is_first_flaky = is_flaky && !std::mem::replace(&mut counts.has_seen_flaky, true);
         if is_first_flaky || **hook.body() == *b"poison" {
             return Err(transient());
+        }
+        if **hook.body() == *b"forbidden" {
+            return Err(transient().with_status(403));
         }
         counts.successes += 1;
         counts.until_last_success = counts.total;
@@ -81,9 +84,10 @@ async fn good_hooks_pass_a_run_of_poison_hooks(store: Fixture) {
 
 async fn good_hooks_are_found_behind_any_number_of_retries(store: Fixture) {
     let retries = MAX_RETRIES_READ * 5 / 2;
-    add_hooks(&store, "poison", retries).await;
+    // After a 403, first attempts are slow, so only the search can reach the good hooks in time.
+    add_hooks(&store, "forbidden", retries).await;
     let tried = store.claim(retries).await;
-    add_hooks(&store, "poison", 1_000).await;
+    add_hooks(&store, "forbidden", 1_000).await;
     add_hooks(&store, "good", 20).await;
     store.settle(tried, retry(Duration::from_millis(100))).await;
     expect_good_hooks(&store, 20).await;
