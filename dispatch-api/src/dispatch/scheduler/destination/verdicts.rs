@@ -167,7 +167,10 @@ impl<T> Destination<T> {
         let Some(adaptive) = &mut self.limiter.adaptive else {
             return;
         };
-        adaptive.doubt();
+        // The many first attempts of one dead lane must not keep the limit down for the others.
+        if !(permit.was_paced && self.yardstick.has_several_lanes) {
+            adaptive.doubt();
+        }
 
         // A slow lane explains its own timeouts and throttles, but not its other errors. Those can be
         // the only sign of a crash, if its requests are the ones in flight.

@@ -264,6 +264,18 @@ fn broken_tenants_and_destinations_leave_the_others_alone() {
 }
 
 #[test]
+fn a_backlog_drains_as_quickly_beside_a_dead_lane() {
+    let drain = |poison| {
+        let hooks = [run(poison, Error), vec![GOOD.of(1).at(1.0); 2_000]];
+        block_on_paused(dispatcher::run(&case("", hooks))).worst
+    };
+
+    let (alone, beside) = (drain(0), drain(3_000));
+    println!("{alone:.2} s alone, and {beside:.2} s beside the dead lane");
+    assert!(beside <= 2.0 * alone);
+}
+
+#[test]
 fn an_overloaded_endpoint_gets_far_fewer_requests_than_from_the_loop() {
     let rows = [0.0, 60.0].map(|busy_until| {
         let worker = Endpoint::OneWorker {
